@@ -15,6 +15,7 @@ from mesh.snapshot.calls.callers import home_of
 from mesh.snapshot.egress.hosts import Hosts, index_hosts, is_binding
 from mesh.snapshot.egress.scope import EgressFilter, effective_egress
 from model.kinds import CONNECT_PROXY, EntryKind
+from model.namespaces import spelled
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
 from model.structs.config_entries import ExternalHost, MeshConfigEntry
 
@@ -117,5 +118,8 @@ def _read_scopes(cluster: Cluster) -> Callable[[NodeService], EgressFilter]:
     entry, policies = cluster.entry(EntryKind.MESH, "mesh"), _list_entries(cluster, EntryKind.WORKLOAD_POLICY)
     mesh = entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
     return lambda proxy: EgressFilter(
-        effective_egress(select(policies, workload_of(proxy))), proxy.namespace, home_of(proxy).__eq__, mesh
+        effective_egress(select(policies, workload_of(proxy))),
+        spelled(proxy.namespace).__eq__,
+        home_of(proxy).__eq__,
+        mesh,
     )

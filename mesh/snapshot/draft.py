@@ -46,7 +46,7 @@ from mesh.snapshot.settings import PROXY_KEYS, Settings
 from mesh.wasm.references import Module
 from model.budget import charge
 from model.kinds import EntryKind, ServiceKind
-from model.namespaces import ANY_NAMESPACE, Stored, partition_problem, resolve, stored
+from model.namespaces import ANY_NAMESPACE, Stored, partition_problem, resolve, spelled, stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ExposePath, Locality, NodeService, ServiceRef, Upstream
 from model.structs.config_entries import (
@@ -191,6 +191,10 @@ class Draft:
     def namespace(self) -> Stored:
         """That of the proxy."""
         return self.ask(OwnNamespace()) if self._is_shared else self.service.namespace
+
+    def is_own(self, namespace: str) -> bool:
+        """Return whether that is the name of the proxy's namespace."""
+        return namespace == spelled(self.namespace)
 
     def is_home(self, namespace: str) -> bool:
         """Return whether the proxy counts to a namespace for external hosts."""

@@ -44,12 +44,12 @@ class Claim(NamedTuple):
     uncontested: Instances = Instances()
 
 
-def find_claim(draft: Draft, service: VirtualService, is_trusted: bool) -> Claim:
-    """Return the claim of a service; `is_trusted`: it is near, or an upstream of the proxy."""
+def find_claim(draft: Draft, service: VirtualService, is_named: bool) -> Claim:
+    """Return the claim of a service; `is_named`: it is an upstream of the proxy."""
     instances = _find_instances(draft, service)
     if service.peer:
         instances = msgspec.structs.replace(instances, direct=())
-    elif not is_trusted:
+    elif not is_named:
         instances = _without_unverified(draft, service, instances)
     manual = () if instances.virtual else _assigned_addresses(draft, service)  # It may exist in configuration only.
     direct = tuple(address for address in instances.direct if address not in manual)
@@ -104,7 +104,8 @@ def _without_unverified(draft: Draft, service: VirtualService, instances: Instan
     The called side alone decides that it may be called, so it could otherwise take the calls to any address.
     """
     claimed = instances.unverified.intersection((*instances.virtual, *instances.direct))
-    if not (ignored := claimed and claimed.difference(_assigned_addresses(draft, service))):
+    ignored = claimed and claimed.difference(_assigned_addresses(draft, service))
+    if not ignored or service.is_near(draft.namespace):
         return instances
     draft.add_problem(
         f"the address {min(ignored)} of {spelled(service.namespace)}/{service.service} is ignored: "
@@ -130,15 +131,16 @@ def _assigned_addresses(draft: Draft, service: VirtualService) -> tuple[str, ...
 
 
 def assign_addresses(
-    rivals: Mapping[VirtualService, Claim], namespace: Stored
+    draft: Draft, rivals: Mapping[VirtualService, Claim]
 ) -> tuple[dict[VirtualService, Instances], tuple[str, ...]]:
     """Return each service's instances with unique addresses, and the addresses that remain contested.
 
     Envoy rejects the whole listener if two chains match the same address. An address that an operator or the
     catalog assigned to a service takes precedence over those reported by another service's instances. A canary's
     instances have the address of its Service, which leads to that part only. Other namespaces cannot contest
-    an address of the proxy's own `namespace`.
+    an address of the proxy's own.
     """
+    namespace = draft.namespace if _crosses_namespaces(rivals) else ""  # Otherwise all have the same result.
     result = _with_one_service_per_pod({service: claim.instances for service, claim in rivals.items()})
     used = {address for claim in rivals.values() for address in claim.manual}
     assigned = {address for item in result.values() for address in item.given}
@@ -162,6 +164,12 @@ def assign_addresses(
         manual = tuple(item for item in rivals[service].manual if claim_counts[item] == 1)
         result[service] = msgspec.structs.replace(instances, virtual=virtual or manual, direct=direct)
     return result, contested
+
+
+def _crosses_namespaces(rivals: Mapping[VirtualService, Claim]) -> bool:
+    """Return whether services of several namespaces or clusters claim the same address."""
+    claimed = {(address, x.peer, x.namespace) for x, claim in rivals.items() for address in claim.addresses}
+    return len(claimed) > len({address for address, _, _ in claimed})
 
 
 def _with_one_service_per_pod(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:

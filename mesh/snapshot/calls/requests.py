@@ -28,7 +28,8 @@ def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
         _describe_caller(draft, trust_domain),
         Hashed(list(unbound)),
         Hashed(effective_egress(draft.policies)),
-        answers=frozenset([(OwnNamespace(), draft.namespace)]),
+        # In `default` it saves a round. Other namespaces share their parts until those ask.
+        answers=frozenset() if draft.namespace else frozenset([(OwnNamespace(), draft.namespace)]),
     )
 
 

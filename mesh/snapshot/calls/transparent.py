@@ -11,7 +11,7 @@ from mesh import naming
 from mesh.naming import BARRED_STATS, OUTBOUND_LISTENER, UNKNOWN_STATS
 from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.calls.addresses import compose_address_chains, select_ip_version
-from mesh.snapshot.calls.callers import IsAmong
+from mesh.snapshot.calls.callers import IsAmong, OwnNamespace
 from mesh.snapshot.calls.claims import Claim, VirtualService, assign_addresses, find_claim
 from mesh.snapshot.calls.finish import finish_calls
 from mesh.snapshot.calls.sections import Section, compose_section
@@ -82,7 +82,6 @@ class _CallsComposer:
     def __init__(self, wanted: SharedCalls, results: Results, earlier: CallsComposition) -> None:
         self._wanted, self._profile, self._earlier = wanted, wanted.profile, earlier
         self._draft = draft = Draft(_stand_in(wanted.profile), results, is_shared=True)
-        self._namespace = draft.namespace
         self._defaults = next((item for item in wanted.upstreams.value if item.destination_name == "*"), Upstream())
         draft.upstreams = [item for item in wanted.upstreams.value if item.destination_name != "*"]
         local = [(_virtual_service(x), x) for x in draft.upstreams if _may_have_virtual_address(x, draft.datacenter)]
@@ -93,15 +92,14 @@ class _CallsComposer:
         """Compose everything, from the sections that are still valid."""
         charge(20 * len(self._wanted.allowed.services))
         draft = self._draft
-        scope = EgressFilter(self._wanted.egress.value, self._namespace, draft.is_home, draft.mesh)
+        scope = EgressFilter(self._wanted.egress.value, draft.is_own, draft.is_home, draft.mesh)
         if scope.is_overruled:
             draft.add_problem("the outbound policy allow-any has no effect, as the mesh has MeshDestinationsOnly")
         claims = {service: self._compose_claim(service) for service in self._list_services(scope)}
         counts = Counter(concatenate.from_iterable(claim.value.addresses for claim in claims.values()))
         repeated = {address for address, count in counts.items() if count > 1}
         rivals, contested = assign_addresses(
-            {service: x.value for service, x in claims.items() if not repeated.isdisjoint(x.value.addresses)},
-            self._namespace,
+            draft, {service: x.value for service, x in claims.items() if not repeated.isdisjoint(x.value.addresses)}
         )
         services = {service: claim.value.uncontested for service, claim in claims.items()} | rivals
         sections = {service: self._compose_chains(service, instances) for service, instances in services.items()}
@@ -143,8 +141,10 @@ class _CallsComposer:
             touched.add(service)
         rivals = earlier.rivals
         if not touched.isdisjoint(rivals):
+            if OwnNamespace() in earlier.calls.summary.questions:  # It may no longer be needed.
+                return None
             charge(15 * len(rivals))
-            rivals, contested = assign_addresses({item: claims[item].value for item in rivals}, self._namespace)
+            rivals, contested = assign_addresses(self._draft, {item: claims[item].value for item in rivals})
             if contested != earlier.contested or any(x.virtual != rivals[k].virtual for k, x in earlier.rivals.items()):
                 return None
             touched.update(service for service, item in rivals.items() if item != earlier.rivals[service])
@@ -177,13 +177,13 @@ class _CallsComposer:
         draft = self._draft
         dependency = Endpoints(service.service, draft.datacenter, peer=service.peer, namespace=service.namespace)
         by_namespace = dict(draft.instances(dependency).callers)
-        callers = by_namespace.get(self._namespace, by_namespace.get(ANY_NAMESPACE))
+        callers = by_namespace.get(draft.namespace, by_namespace.get(ANY_NAMESPACE))
         return callers is None or draft.ask(IsAmong(callers))
 
     def _compose_claim(self, service: VirtualService) -> Section[Claim]:
-        is_trusted = service.is_near(self._namespace) or service in self._named
-        key, earlier = (find_claim, self._profile, service, is_trusted), self._earlier.claims.get(service)
-        return compose_section(self._draft, key, earlier, find_claim, service, is_trusted)
+        is_named = service in self._named
+        key, earlier = (find_claim, self._profile, service, is_named), self._earlier.claims.get(service)
+        return compose_section(self._draft, key, earlier, find_claim, service, is_named)
 
     def _compose_chains(self, service: VirtualService, instances: Instances) -> Section[Chains]:
         upstream = self._explicit.get(service) or replace(

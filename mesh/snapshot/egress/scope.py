@@ -59,13 +59,13 @@ def narrow_upstreams(allowed: AllowedUpstreams, hosts: tuple[str, ...], namespac
 
 
 class EgressFilter:
-    """The `effective_egress` of a proxy in a namespace, or the mesh's setting."""
+    """The `effective_egress` of a proxy, or the mesh's setting. The functions tell its namespace and its home."""
 
     def __init__(
-        self, egress: PolicyEgress, namespace: Stored, is_home: Callable[[str], bool], mesh: MeshConfigEntry
+        self, egress: PolicyEgress, is_own: Callable[[str], bool], is_home: Callable[[str], bool], mesh: MeshConfigEntry
     ) -> None:
         self._is_home = is_home
-        self._services = _Patterns(egress.hosts or (), spelled(namespace).__eq__)
+        self._services = _Patterns(egress.hosts or (), is_own)
         self._hosts = _Patterns(egress.external_hosts or (), is_home)
         policy, is_closed = egress.outbound_policy, mesh.transparent_proxy.mesh_destinations_only
         self.passes_through = not is_closed and policy != selection.REGISTRY_ONLY

@@ -136,6 +136,32 @@ async def test_another_namespace_cannot_take_an_address_from_the_proxys_own(worl
         assert {chain.stat_prefix for chain in chains} == {f"upstream.{service}.staging.default.dc1"}
 
 
+async def test_namespaces_share_their_calls_unless_an_address_is_claimed_in_several(world: World) -> None:
+    async def add_pod(path: str, address: str) -> None:
+        proxy = await world.sidecar(path, address, TransparentProxy={"DialedDirectly": True})
+        of_pod = msgspec.structs.replace(proxy, meta={"synthetic-node": "true"})
+        await world.server.call(
+            "Catalog.Register", node=f"node-{path}".replace("/", "-"), address=address, service=of_pod
+        )
+
+    async def find_owners(address: str) -> list[set[str]]:
+        world.composed_calls.clear()
+        listeners = [listener(await world.compose(proxy), "outbound_listener") for proxy in callers]
+        return [
+            {chain.stat_prefix.split(".")[2] for chain in x.chains if address in chain.addresses} for x in listeners
+        ]
+
+    callers = [
+        await world.sidecar(f"{namespace}/web", "10.0.0.5", Mode="transparent") for namespace in ("prod", "staging")
+    ]
+    await add_pod("prod/cache", "10.0.0.4")
+    assert await find_owners("10.0.0.4") == [{"prod"}, {"prod"}] and len(world.composed_calls) == 1
+    await add_pod("staging/cache", "10.0.0.4")
+    assert await find_owners("10.0.0.4") == [{"prod"}, {"staging"}] and len(world.composed_calls) == 3
+    await add_pod("staging/cache", "10.0.0.6")
+    assert await find_owners("10.0.0.4") == [{"prod"}, {"prod"}] and len(world.composed_calls) == 1
+
+
 async def test_an_address_of_a_service_that_is_being_moved_leads_to_its_old_name(world: World) -> None:
     for path in ("cache", "prod/cache"):
         proxy = await world.sidecar(path, "10.0.0.4", TransparentProxy={"DialedDirectly": True})

@@ -62,6 +62,7 @@ class World:
         self.modules: dict[str, ModuleState] = {}
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
+        self.composed_calls: set[SharedCalls] = set()
         self._earlier: dict[SharedCalls, tuple[CallsComposition, dict[Dependency[Any], Any]]] = {}
 
     async def write(self, **raw: Any) -> None:
@@ -170,6 +171,7 @@ class World:
 
     async def _compose_calls(self, wanted: SharedCalls) -> Calls:
         """Compose shared parts from nothing, and check that an update of the last ones has the same result."""
+        self.composed_calls.add(wanted)
         for _ in range(10):
             sections._LATEST.clear()
             found = compose_calls(wanted, self.answers)

@@ -58,7 +58,8 @@ def scope_of(instance: NodeService, suggestion: SuggestedSidecar, names: Names |
     translation = translate([suggestion.document], names)
     assert not translation.problems
     (policy,) = select([item.entry for item in translation.entries], workload_of(instance))
-    return EgressFilter(effective_egress([policy]), instance.namespace, home_of(instance).__eq__, MeshConfigEntry())
+    is_own = (instance.namespace or "default").__eq__
+    return EgressFilter(effective_egress([policy]), is_own, home_of(instance).__eq__, MeshConfigEntry())
 
 
 def test_a_host_keeps_what_it_has_called_and_what_leads_there() -> None:
