@@ -1,13 +1,14 @@
 """Helpers of all translations: packed messages, durations, the source of further resources."""
 
 import hashlib
+from collections.abc import Sequence
 from typing import Any
 
 from envoy.config.core.v3 import config_source_pb2, extension_pb2
-from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2, descriptor_pool, duration_pb2, message_factory, wrappers_pb2
 
 from mesh.envoy.resource import Resource
+from model.codec.protobuf import begin_field
 
 Message = Any
 """A protobuf message; the generated modules have no types."""
@@ -73,13 +74,16 @@ def escape_format(text: str) -> str:
     return text.replace("%", "%%")
 
 
-def encode_resource(name: str, message: Message, suffix: str = "") -> Resource:
-    """Encode a resource for the wire. Equal messages have equal versions, which end with `suffix`."""
-    return encode_packed(name, pack(message), suffix)
+def encode_resource(name: str, message: Message) -> Resource:
+    """Encode a resource for the wire. Equal messages have equal versions."""
+    content = message.SerializeToString(deterministic=True)
+    version = hashlib.blake2b(content, digest_size=8).hexdigest()
+    return join_resource(name, version, f"type.googleapis.com/{message.DESCRIPTOR.full_name}", (content,))
 
 
-def encode_packed(name: str, body: Message, suffix: str = "") -> Resource:
-    """Like `encode_resource`, for a packed message."""
-    version = hashlib.blake2b(body.value, digest_size=8).hexdigest() + suffix
-    resource = discovery_pb2.Resource(name=name, version=version, resource=body)
-    return Resource(name, version, resource.SerializeToString(deterministic=True))
+def join_resource(name: str, version: str, kind: str, parts: Sequence[bytes | memoryview]) -> Resource:
+    """Return the resource whose message consists of some parts. They are copied only once: they may have megabytes."""
+    size = sum(map(len, parts))
+    packed = begin_field(1, kind.encode(), 0) + begin_field(2, b"", size)
+    head = begin_field(1, version.encode(), 0) + begin_field(2, packed, size)
+    return Resource(name, version, b"".join((head, *parts, begin_field(3, name.encode(), 0))))

@@ -322,8 +322,11 @@ def _encode_varint(number: int) -> bytes:
     return bytes(encoded)
 
 
-def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield the key (number and wire type) and the payload of each field. Raises ProtobufError."""
+def _decode_fields(data: bytes | memoryview) -> Iterator[tuple[int, Any]]:
+    """Yield the key (number and wire type) and the payload (a number or a slice) of each field.
+
+    Raises ProtobufError.
+    """
     position, end = 0, len(data)
     while position < end:
         key = data[position]  # Nearly always a single byte, and so is the size below.
@@ -351,7 +354,7 @@ def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
         position += size
 
 
-def _decode_varint(data: bytes, position: int, bits: int = 64) -> tuple[int, int]:
+def _decode_varint(data: bytes | memoryview, position: int, bits: int = 64) -> tuple[int, int]:
     result = 0
     for shift in range(0, bits, 7):
         if position >= len(data):
@@ -389,6 +392,21 @@ TIMESTAMP = converted(_SECONDS, lambda time: _Seconds(time.seconds, time.nanosec
 def begin_field(number: int, head: bytes, tail_size: int) -> bytes:
     """Encode a field of bytes or a message without its last `tail_size` bytes, which the caller sends after it."""
     return _encode_varint(number << 3 | _BYTES) + _encode_varint(len(head) + tail_size) + head
+
+
+def list_fields(data: memoryview, number: int) -> Iterator[memoryview]:
+    """Yield the payloads of a field of bytes or messages, without copying them. Raises ProtobufError."""
+    return (payload for key, payload in _decode_fields(data) if key == number << 3 | _BYTES)
+
+
+def encode_other_fields(data: bytes | memoryview, number: int) -> bytes:
+    """Return an encoded message without a field. Raises ProtobufError."""
+    parts: list[bytes] = []
+    for key, payload in _decode_fields(data):
+        if key >> 3 != number:
+            size = _encode_varint(len(payload)) if key & 7 == _BYTES else b""
+            parts += _encode_varint(key), size, _encode_varint(payload) if key & 7 == _VARINT else payload
+    return b"".join(parts)
 
 
 def _length_delimited(number: int, data: bytes) -> bytes:

@@ -5,6 +5,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
+from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.route.v3 import route_components_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from envoy.service.discovery.v3 import discovery_pb2
@@ -28,8 +29,9 @@ def is_guard(item: Message) -> bool:
     return kind in ("ExtAuthz", "Wasm") or naming.is_plugin_filter(item.name)
 
 
-def list_http_guards(chain: Message) -> tuple[tuple[str, str], ...]:
+def list_http_guards(encoded: bytes) -> tuple[tuple[str, str], ...]:
     """Return `RetiredChain.http_guards`."""
+    chain = listener_components_pb2.FilterChain.FromString(encoded)
     return tuple((table, item.name) for table, item in _list_http_filters(chain) if is_guard(item))
 
 

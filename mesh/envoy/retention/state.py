@@ -5,19 +5,21 @@ server continues where this one has stopped. An Envoy that forges it changes onl
 """
 
 import base64
+import hashlib
 import zlib
 from weakref import WeakKeyDictionary
 
 import msgspec
-from envoy.config.listener.v3 import listener_pb2
+from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf.message import DecodeError
 
 from mesh.envoy.chain_matcher import NO_CHAIN
-from mesh.envoy.messages import Message, encode_field, encode_packed, pack
-from mesh.envoy.resource import Resource
+from mesh.envoy.messages import Message, join_resource
+from mesh.envoy.resource import LISTENER, Resource
 from mesh.envoy.retention.admissions import Admission, ListenerLayout
 from mesh.requests import Part
+from model.codec.protobuf import begin_field, encode_other_fields, list_fields
 
 MAX_BODY, MAX_BODIES = 256 << 10, 4 << 20
 """Maximum bytes of a listener that its version repeats, and of all. Others lose what changes during a reconnect."""
@@ -26,7 +28,8 @@ MAX_VERSIONS, MAX_DECOMPRESSED = 2 << 20, 16 << 20
 MAX_STATE, MAX_CHAINS = 4 << 20, 4096
 """Maximum bytes and chains of one state that is read, which happens without a pause."""
 _SEPARATOR = "."
-_FILTER_CHAINS = listener_pb2.Listener.FILTER_CHAINS_FIELD_NUMBER
+_VERSION, _RESOURCE, _VALUE, _FILTER_CHAINS, _CHAIN_NAME = 1, 2, 2, 3, 7
+"""Fields of a resource, of the `Any` in it, of a listener and of a chain."""
 
 
 class RetiredChain(Part, frozen=True):
@@ -56,6 +59,23 @@ class ListenerState(Part, frozen=True, weakref=True):
 def parse_listener(body: bytes) -> Message:
     """Return the listener in an encoded resource. Raises DecodeError."""
     return listener_pb2.Listener.FromString(discovery_pb2.Resource.FromString(body).resource.value)
+
+
+def split_chains(body: bytes) -> list[tuple[str, memoryview]]:
+    """Return the names and encodings of the chains in a resource. To parse a large listener would take too long.
+
+    Raises ValueError.
+    """
+    chains = list_fields(_unwrap(body), _FILTER_CHAINS)
+    return [(str(_find_field(chain, _CHAIN_NAME), "utf-8"), chain) for chain in chains]
+
+
+def _unwrap(body: bytes) -> memoryview:
+    return _find_field(_find_field(body, _RESOURCE), _VALUE)
+
+
+def _find_field(encoded: bytes | memoryview, number: int) -> memoryview:
+    return next(list_fields(memoryview(encoded), number), memoryview(b""))
 
 
 def has_state(version: str) -> bool:
@@ -88,7 +108,8 @@ class Room:
             state = msgspec.msgpack.decode(packed, type=ListenerState)
             if len(state.layout.chains) + len(state.retired) > MAX_CHAINS or len(state.body) > MAX_BODY:
                 return None
-            _assemble(state)
+            split_chains(state.body)
+            listener_pb2.Listener.FromString(b"".join(_assemble(state)))
         except (ValueError, zlib.error, msgspec.DecodeError, DecodeError):
             return None
         return state
@@ -113,28 +134,38 @@ def _encode(name: str, state: ListenerState, has_body: bool | None) -> Resource:
         # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
         follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
         suffix = _SEPARATOR + ("" if has_body is None else _describe(state, has_body))
-        known[name, has_body] = encode_packed(name, _pack(state), suffix)._replace(comes_last=follows_routes)
+        resource = join_resource(name, _digest(state) + suffix, LISTENER, _assemble(state))
+        known[name, has_body] = resource._replace(comes_last=follows_routes)
     return known[name, has_body]
 
 
-def _pack(state: ListenerState) -> Message:
-    """Return the packed listener; usually without parsing it, as it may have megabytes."""
-    if state.epochs or state.successor:
-        return pack(_assemble(state))
-    packed = discovery_pb2.Resource.FromString(state.body).resource
-    if state.retired:  # A parser joins the two lists.
-        packed.value += b"".join(encode_field(_FILTER_CHAINS, chain.encoded) for chain in state.retired)
-    return packed
+def _digest(state: ListenerState) -> str:
+    """The version of the body stands for its content."""
+    version = bytes(_find_field(state.body, _VERSION))
+    described = version, state.epochs, bool(state.successor), [chain.encoded for chain in state.retired]
+    return hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).hexdigest()
 
 
-def _assemble(state: ListenerState) -> Message:
-    message, epochs = parse_listener(state.body), dict(state.epochs)
+def _assemble(state: ListenerState) -> list[bytes | memoryview]:
+    """Return the parts of the listener for Envoy, whose parser joins lists and merges messages."""
+    chains: list[tuple[str, bytes | memoryview]] = [(chain.name, chain.encoded) for chain in state.retired]
+    parts: list[bytes | memoryview] = [_unwrap(state.body)]
     if state.successor:
+        message = parse_listener(state.body)
         del message.filter_chains[:]
         message.filter_chain_matcher.CopyFrom(NO_CHAIN)
-    for retired in state.retired:
-        message.filter_chains.add().MergeFromString(retired.encoded)
-    for chain in message.filter_chains if epochs else ():
-        if chain.name in epochs:
-            chain.metadata.filter_metadata["lictor"]["epoch"] = epochs[chain.name]
-    return message
+        parts = [message.SerializeToString(deterministic=True)]
+    elif state.epochs:
+        chains[:0] = split_chains(state.body)
+        parts = [encode_other_fields(parts[0], _FILTER_CHAINS)]
+    epochs = dict(state.epochs)
+    for name, encoded in chains:
+        mark = _encode_epoch(epochs[name]) if name in epochs else b""
+        parts += begin_field(_FILTER_CHAINS, b"", len(encoded) + len(mark)), encoded, mark
+    return parts
+
+
+def _encode_epoch(epoch: int) -> bytes:
+    chain = listener_components_pb2.FilterChain()
+    chain.metadata.filter_metadata["lictor"]["epoch"] = epoch
+    return bytes(chain.SerializeToString())

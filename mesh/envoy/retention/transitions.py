@@ -7,7 +7,7 @@ import msgspec
 
 from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
 from mesh.envoy.retention.guards import list_http_guards
-from mesh.envoy.retention.state import ListenerState, RetiredChain, parse_listener
+from mesh.envoy.retention.state import ListenerState, RetiredChain, split_chains
 
 
 class Transition(msgspec.Struct, frozen=True, weakref=True):
@@ -94,8 +94,8 @@ def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set
     names = allowed.keys() - current if state.layout.can_retire else set()
     contents = {chain.name: (chain.encoded, chain.http_guards) for chain in state.retired}
     if missing := names - contents.keys():
-        chains = (item for item in parse_listener(state.body).filter_chains if item.name in missing)
-        contents |= {item.name: (item.SerializeToString(deterministic=True), list_http_guards(item)) for item in chains}
+        chains = ((name, bytes(encoded)) for name, encoded in split_chains(state.body) if name in missing)
+        contents |= {name: (encoded, list_http_guards(encoded)) for name, encoded in chains}
     retired = []
     for name, own in list_chains(state):
         if name in names and name in contents:
