@@ -11,6 +11,7 @@
     open_files      raises the limit on file descriptors, and refuses clients before the agent runs out of them
     reserved_ports  free ports that are bound before their listeners start
     threads         threads for calls that may block for a long time, and that nothing else waits for
+    imports         imports large modules in a thread, at their first use
     resolver        looks up host names, each independently of the others
     launcher        the command that runs one of lictor's modules in a new process, wherever lictor is installed
     programs        runs script checks, watch handlers and remote commands

@@ -1,7 +1,6 @@
 """`TelemetryDriver`: closes the intervals of this process's metrics and sends them to the configured sinks."""
 
 import asyncio
-import importlib
 import logging
 import socket
 import sys
@@ -22,6 +21,7 @@ from agent.telemetry.formats import (
 from agent.telemetry.log_queue import StreamOutput
 from agent.telemetry.process_gauges import update_process_gauges
 from eventloop.change_counter import ChangeCounter
+from eventloop.imports import import_in_thread
 from eventloop.resolver import connection_target, resolve_host
 from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
@@ -105,8 +105,7 @@ class TelemetryDriver:
     async def prometheus(self, naming: MetricNames) -> bytes:
         """Return all metrics in Prometheus' format."""
         async with self._scrape_lock:
-            if "agent.telemetry.prometheus" not in sys.modules:  # The import would hold the loop.
-                await asyncio.to_thread(importlib.import_module, "agent.telemetry.prometheus")
+            await import_in_thread("agent.telemetry.prometheus")
             from agent.telemetry.prometheus import format_prometheus, take_readings
 
             readings = take_readings(self._registry.poll_gauges(), self._registry.series())

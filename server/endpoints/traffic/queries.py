@@ -3,13 +3,12 @@
 A pair is shown only to tokens that may read both of its services. The totals of a service include all its callers.
 """
 
-import asyncio
 import contextlib
 import functools
-import importlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
+from eventloop.imports import import_in_thread
 from mesh.intentions import PLAIN_CALLERS
 from mesh.services.sleep import is_stand_in
 from mesh.traffic.counts import Counts, total
@@ -242,8 +241,8 @@ def _endpoint(method: str, compute: Callable[[_Query], Iterator[None]]) -> Calla
             with contextlib.suppress(OSError):
                 reply: TrafficReply = await context.forward(method, args, donor)
                 return reply
-        if compute is _Query.metrics:  # Importing its library would hold the event loop.
-            await asyncio.to_thread(importlib.import_module, "mesh.traffic.prometheus")
+        if compute is _Query.metrics:
+            await import_in_thread("mesh.traffic.prometheus")
         await query.keeper.sync_namespaces()
         async with query.keeper.lock:
             await run_in_slices(compute(query))
