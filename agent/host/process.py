@@ -15,22 +15,6 @@ def disable_garbage_collection() -> None:
     gc.disable()
 
 
-def load_http_server() -> None:
-    """Import aiohttp without the CA certificates that its client loads eagerly: that client is never used.
-
-    They would take 2.6 MB.
-    """
-    authorities = os.environ.get("SSL_CERT_FILE")
-    os.environ["SSL_CERT_FILE"] = os.devnull
-    try:
-        import aiohttp  # noqa: F401
-    finally:
-        if authorities is None:
-            del os.environ["SSL_CERT_FILE"]
-        else:
-            os.environ["SSL_CERT_FILE"] = authorities
-
-
 def write_pid_file(path: str) -> None:
     """Write this process's ID. Raises OSError with a readable text."""
     try:

@@ -1,15 +1,14 @@
 """The port for Prometheus (`ports.metrics`). It is open to the network, so it offers three reads and nothing else."""
 
-import asyncio
 from collections.abc import Awaitable
 
 import msgspec
 
 from agent.config.settings import UnixSockets
 from agent.http.routing import TEXT, ApiResponse, find_token
-from agent.http.transport.client_limits import BufferLimiter, ConnectionLimiter
-from agent.http.transport.fallback import Fallback
+from agent.http.transport.client_limits import ConnectionLimiter
 from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
+from agent.http.transport.handover import create_fallback
 from agent.http.transport.listeners import Listening
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.scrapes import AGENT_PATH, TARGETS_PATH, TRAFFIC_PATH
@@ -29,12 +28,8 @@ class MetricsPort:
 
     def __init__(self, respond: Respond) -> None:
         self._respond_with_api = respond
-        clients, bodies = ConnectionLimiter(), BufferLimiter()
-        clients.limit = MAX_CONNECTIONS_PER_CLIENT
-        self._fallback = Fallback(self._respond, lambda item: self._connections.handed.get(item), MAX_HEAD, bodies)
-        self._connections: Connections = Connections(
-            self._respond, lambda body, _: body, self._fallback, MAX_HEAD, clients, bodies=bodies
-        )
+        clients = ConnectionLimiter(MAX_CONNECTIONS_PER_CLIENT)
+        self._connections = Connections(self._respond, lambda body, _: body, create_fallback, MAX_HEAD, clients)
         self._listening = Listening(self._connections, UnixSockets(), {})
 
     async def listen(self, address: str, port: int) -> None:
@@ -44,8 +39,7 @@ class MetricsPort:
     async def stop(self, timeout: float) -> None:
         """Close the port; responses in progress get `timeout` seconds."""
         self._listening.close()
-        self._fallback.pre_shutdown()
-        await asyncio.gather(self._connections.close(timeout), self._fallback.shutdown(timeout))
+        await self._connections.close(timeout)
 
     def _respond(self, request: Incoming) -> Awaitable[Outgoing]:
         target = _API_TARGETS.get(request.target)

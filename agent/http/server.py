@@ -36,10 +36,10 @@ from agent.http.routing import (
     run_handler,
 )
 from agent.http.tenants import TenantsDisabled, apply_tenants
-from agent.http.transport.client_limits import BufferLimiter, ConnectionLimiter, accepts_gzip
+from agent.http.transport.client_limits import ConnectionLimiter, accepts_gzip, too_large
 from agent.http.transport.early_ports import Ports
-from agent.http.transport.fallback import Fallback, too_large
 from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
+from agent.http.transport.handover import create_fallback
 from agent.http.transport.listeners import Listening
 from agent.http.transport.response_cache import Prepared, ResponseCache
 from agent.telemetry.audit_log import AuditLog
@@ -101,13 +101,7 @@ class HttpServer:
         if self.audit_log is not None:
             respond = Auditor(agent, self.audit_log, _find_token, self).respond
         self._record_and_respond = respond
-        bodies = BufferLimiter()
-        self._fallback = Fallback(
-            respond, lambda protocol: self._connections.handed.get(protocol), self._max_head, bodies
-        )
-        self._connections = Connections(
-            respond, _within_limit, self._fallback, self._max_head, self.clients, bodies=bodies
-        )
+        self._connections = Connections(respond, _within_limit, create_fallback, self._max_head, self.clients)
         self.responses = ResponseCache(agent, reads, self) if reads is not None else None
         if self.responses is not None and self.audit_log is None:  # Cached responses are not recorded.
             self._connections.respond_at_once = self.responses.respond
@@ -157,12 +151,7 @@ class HttpServer:
     async def stop(self) -> None:
         """Close the ports; responses in progress get a moment."""
         self._listening.close()
-        self._fallback.pre_shutdown()
-        await asyncio.gather(
-            self._connections.close(SHUTDOWN_TIMEOUT),
-            self._fallback.shutdown(SHUTDOWN_TIMEOUT),
-            self.metrics_port.stop(SHUTDOWN_TIMEOUT),
-        )
+        await asyncio.gather(self._connections.close(SHUTDOWN_TIMEOUT), self.metrics_port.stop(SHUTDOWN_TIMEOUT))
         if self.audit_log is not None:
             await asyncio.to_thread(self.audit_log.close)
 

@@ -15,7 +15,6 @@ import sys
 from typing import NoReturn
 
 from agent.cli.main import main
-from agent.host.process import load_http_server
 
 MAX_REQUEST = 1 << 17
 """Bytes of a command's arguments and environment."""
@@ -30,13 +29,14 @@ def serve(orders: socket.socket) -> None:
     for module in (
         "agent.cli.run",
         "agent.cli.commands.agent.start",
+        "agent.http.transport.fallback",
         "agent.lifecycle",
         "agent.server_role",
+        "mesh.documents.submissions",
         "server.raft.engine",
         "uvloop",
     ):
         importlib.import_module(module)
-    load_http_server()
     gc.freeze()
     signal.signal(signal.SIGCHLD, _reap)
     while numbers := socket.recv_fds(orders, 1, 2)[1]:

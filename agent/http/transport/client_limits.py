@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import NamedTuple
 
+from agent.http.routing import HttpError
+
 MAX_CONNECTIONS_PER_CLIENT = 200
 
 
@@ -133,3 +135,12 @@ def accepts_gzip(headers: Mapping[str, str]) -> bool:
             if name != "*":
                 return False
     return False
+
+
+def too_large(limit: int, size: int) -> HttpError:
+    """Return the error for a body with more than `limit` bytes."""
+    return HttpError(
+        413,
+        f"Request body({size} bytes) too large, max size: {limit} bytes. "
+        "See https://www.consul.io/docs/agent/config/config-files#kv_max_value_size.",
+    )

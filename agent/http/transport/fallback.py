@@ -8,7 +8,7 @@ all that.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from typing import IO, Any
 
 from aiohttp import StreamReader, hdrs, web
@@ -17,8 +17,8 @@ from aiohttp.http_parser import RawRequestMessage
 from multidict import CIMultiDict
 
 from agent.http.routing import TEXT, HttpError
-from agent.http.transport.client_limits import BufferLimiter
-from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
+from agent.http.transport.client_limits import too_large
+from agent.http.transport.fast_path import Connections, HttpConnection, Incoming, Outgoing
 from agent.http.transport.heads import escape_target, origin_form
 
 log = logging.getLogger("lictor.agent.http")
@@ -126,24 +126,14 @@ class Connection(web.RequestHandler):
 
 
 class Fallback(web.Server):
-    """aiohttp's server for some connections. `connection_of` returns the `HttpConnection` of a protocol.
+    """aiohttp's server for those of some connections that are handed over."""
 
-    `respond` handles any request; heads longer than `max_head` bytes are rejected, and `bodies` limits the memory
-    used by request bodies.
-    """
-
-    def __init__(
-        self,
-        respond: Callable[[Incoming], Awaitable[Outgoing]],
-        connection_of: Callable[[asyncio.BaseProtocol], HttpConnection | None],
-        max_head: int,
-        bodies: BufferLimiter,
-    ) -> None:
+    def __init__(self, connections: Connections) -> None:
         super().__init__(self._handle, request_factory=self._request)
-        self._respond = respond
-        self._connection_of = connection_of
-        self._max_head = max_head
-        self._bodies = bodies
+        self._respond = connections.respond
+        self._connection_of = connections.handed.get
+        self._max_head = connections.max_head
+        self._bodies = connections.bodies
 
     def __call__(self) -> Connection:
         """Return a protocol for a connection."""
@@ -290,12 +280,3 @@ async def _read_body(
 
 def _is_malformed(request: web.BaseRequest) -> bool:
     return isinstance(request.protocol, Connection) and request.protocol.malformed
-
-
-def too_large(limit: int, size: int) -> HttpError:
-    """Return the error for a body with more than `limit` bytes."""
-    return HttpError(
-        413,
-        f"Request body({size} bytes) too large, max size: {limit} bytes. "
-        "See https://www.consul.io/docs/agent/config/config-files#kv_max_value_size.",
-    )

@@ -65,7 +65,9 @@ class State(enum.IntEnum):
     HANDLING = enum.auto()
     """A task runs the request's handler and sends the response."""
     WAITING = enum.auto()
-    """Without a handler, it waits for a cached response, for the client to read one, or for the next iteration."""
+    """Without a handler, it waits for a cached response, for the client to read one, for aiohttp to be loaded, or for
+    the next iteration.
+    """
     HANDED_OVER = enum.auto()
     """aiohttp parses all further requests."""
     REFUSED = enum.auto()
@@ -116,6 +118,19 @@ class Work(Protocol):
         """Cancel the work: the client is gone."""
 
 
+class FallbackServer(Protocol):
+    """aiohttp's server."""
+
+    def __call__(self) -> asyncio.Protocol:
+        """Return the protocol for a connection."""
+
+    def pre_shutdown(self) -> None:
+        """Accept no further requests."""
+
+    async def shutdown(self, timeout: float) -> None:
+        """Close the connections; responses in progress get `timeout` seconds."""
+
+
 Respond = Callable[[Incoming], Awaitable[Outgoing]]
 WithinLimit = Callable[[bytes, int], bytes]
 
@@ -123,16 +138,16 @@ WithinLimit = Callable[[bytes, int], bytes]
 class Connections:
     """All connections of a server: creates an `HttpConnection` for each, and closes them.
 
-    `respond` handles a request, `within_limit(body, limit)` raises HttpError for a body that is too large, `fallback`
-    creates aiohttp's protocol. Heads longer than `max_head` bytes are rejected. `clients` and `times` limit the
-    connections and the time of a client, `bodies` the memory used by request bodies.
+    `respond` handles a request, `within_limit(body, limit)` raises HttpError for a body that is too large, and
+    `create_fallback` is called once a request needs aiohttp. Heads longer than `max_head` bytes are rejected. `clients`
+    and `times` limit the connections and the time of a client, `bodies` the memory used by request bodies.
     """
 
     def __init__(
         self,
         respond: Respond,
         within_limit: WithinLimit,
-        fallback: Callable[[], asyncio.BaseProtocol],
+        create_fallback: Callable[[Connections], Awaitable[FallbackServer]],
         max_head: int = MAX_HEAD,
         clients: ConnectionLimiter | None = None,
         times: ClientTimeouts = ClientTimeouts(),
@@ -145,7 +160,8 @@ class Connections:
         self.times = times
         self.respond = respond
         self.within_limit = within_limit
-        self.fallback = fallback
+        self.create_fallback = create_fallback
+        self.fallback: FallbackServer | None = None
         self.open: set[HttpConnection] = set()
         self.respond_at_once: Callable[[HttpConnection, bytes], bool] | None = None
         """Answers a request synchronously, given its head; returns False if it needs a task."""
@@ -160,6 +176,13 @@ class Connections:
 
     async def close(self, seconds: float) -> None:
         """Close the connections; responses in progress get `seconds` to finish."""
+        if self.fallback is None:
+            await self._close_plain(seconds)
+        else:
+            self.fallback.pre_shutdown()
+            await asyncio.gather(self._close_plain(seconds), self.fallback.shutdown(seconds))
+
+    async def _close_plain(self, seconds: float) -> None:
         tasks = [connection.work for connection in self.open if isinstance(connection.work, asyncio.Task)]
         for connection in list(self.open):
             connection.is_closing = True
@@ -457,15 +480,33 @@ class HttpConnection(asyncio.Protocol):
             self._timer = None
 
     def _hand_over(self) -> None:
-        """Hand the connection to aiohttp permanently."""
+        """Hand the connection to aiohttp permanently, or wait until that is loaded."""
+        if self._connections.fallback is None:
+            self.wait_for(self._loop.create_task(self._wait_for_fallback()))
+            self._is_cancellable = False  # It may be a write.
+            return
         self._connections.open.discard(self)
-        self._fallback = cast(asyncio.Protocol, self._connections.fallback())
+        self._fallback = self._connections.fallback()
         self._enter(HANDED_OVER)
         self._connections.handed[self._fallback] = self
         self._fallback.connection_made(self._transport)
         data = bytes(self._buffer)
         self._buffer.clear()
         self._fallback.data_received(data)
+        if self._is_half_closed:
+            self._fallback.eof_received()
+
+    async def _wait_for_fallback(self) -> None:
+        """Create aiohttp's server, and then look at the buffer again."""
+        connections = self._connections
+        try:
+            fallback = await connections.create_fallback(connections)
+            connections.fallback = connections.fallback or fallback  # Other connections may have waited, too.
+        except Exception as error:  # The next such request tries again.
+            log.error("cannot load aiohttp for a request: error=%s", error)
+            self.close()
+        finally:
+            self._next_request()
 
     # Timeouts: one timer per connection, which checks the deadline periodically
 

@@ -61,9 +61,6 @@ def agent(flags: Flags) -> int:
     # The imports below are slower than everything before them.
     import asyncio
 
-    from agent.host.process import load_http_server
-
-    load_http_server()
     from agent.lifecycle import run_agent
 
     coroutine = run_agent(config, warnings, flags.words, open_ports)

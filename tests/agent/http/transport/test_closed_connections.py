@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from agent.http.routing import ApiResponse
-from agent.http.transport.client_limits import BufferLimiter, ClientTimeouts, ConnectionLimiter
-from agent.http.transport.fallback import Fallback
+from agent.http.transport.client_limits import ClientTimeouts, ConnectionLimiter
 from agent.http.transport.fast_path import Connections, Outgoing
+from agent.http.transport.handover import create_fallback
 from tests.support.waiting import until_async
 
 LIMIT = 3
@@ -68,9 +68,8 @@ async def respond(request):
 @pytest.fixture
 async def connections():
     """A server whose time-outs end no connection during a test."""
-    fallback = Fallback(respond, lambda protocol: server.handed.get(protocol), 1 << 16, BufferLimiter())
     times = ClientTimeouts(idle=3600, half_closed=3600)
-    server = Connections(respond, lambda body, _: body, fallback, clients=ConnectionLimiter(LIMIT), times=times)
+    server = Connections(respond, lambda body, _: body, create_fallback, 1 << 16, ConnectionLimiter(LIMIT), times=times)
     yield server
     await close_all(server)
 
@@ -98,6 +97,37 @@ async def test_a_connection_ends_with_its_last_response_whenever_the_eof_arrives
         client.send_eof()
         await until_async(lambda: not connections.clients.count("127.0.0.1"), 10)
         assert client.received.count(b"HTTP/1.1 200 ") == REQUESTS[name].count(b" HTTP/1.1"), iterations
+
+
+@pytest.mark.parametrize("name", [name for name in REQUESTS if name != "plain"])
+async def test_requests_are_answered_if_the_eof_arrives_while_aiohttp_is_loaded(connections, name):
+    clients = [Client(connections, REQUESTS[name]) for _ in range(LIMIT)]
+    for client in clients:
+        client.send_eof()
+    assert connections.fallback is None
+    await until_async(lambda: not connections.clients.count("127.0.0.1"), 10)
+    assert {client.received.count(b"HTTP/1.1 200 ") for client in clients} == {REQUESTS[name].count(b" HTTP/1.1")}
+    assert not connections.fallback.connections
+
+
+async def test_loading_aiohttp_is_tried_again_after_a_failure(connections, caplog):
+    async def fail(_):
+        raise OSError("Too many open files")
+
+    connections.create_fallback = fail
+    first = Client(connections, NOT_PLAIN)
+    await until_async(lambda: first.is_closed)
+    assert "cannot load aiohttp for a request: error=Too many open files" in caplog.text
+    connections.create_fallback = create_fallback
+    second = Client(connections, NOT_PLAIN)
+    await until_async(lambda: second.received.startswith(b"HTTP/1.1 200 "))
+
+
+async def test_a_server_stops_while_aiohttp_is_loaded(connections):
+    connections.create_fallback = lambda _: asyncio.Event().wait()
+    client = Client(connections, NOT_PLAIN)
+    await connections.close(0.01)
+    assert client.is_closed and not connections.handed
 
 
 def start_blocking_reads(connections, request=PLAIN, address="127.0.0.1"):

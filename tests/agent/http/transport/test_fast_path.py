@@ -117,7 +117,9 @@ async def serving(
     times: ClientTimeouts = ClientTimeouts(half_closed=0.05), size: int = 0
 ) -> AsyncIterator[tuple[Application, Connections, Callable[[], Awaitable[Connection]]]]:
     application = Application(size)
-    rest = web.Server(application.slowly)
+
+    async def rest(_: Connections) -> web.Server:
+        return web.Server(application.slowly)
 
     def within_limit(body: bytes, limit: int) -> bytes:
         return body[:limit]
@@ -139,7 +141,6 @@ async def serving(
             writer.close()
         server.close()
         await connections.close(0.1)
-        await rest.shutdown(0.1)
 
 
 async def answer(reader: asyncio.StreamReader) -> bytes:
@@ -475,6 +476,10 @@ class Fallback(asyncio.Protocol):
         cast(Wire, transport).write(b"HTTP/1.1 200 OK\r\n\r\naiohttp")
 
 
+async def create_fallback(_: Connections) -> type[Fallback]:
+    return Fallback
+
+
 PUT = b"PUT /b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
 EXCHANGES = [
     (FAST, [b"fast"]),
@@ -503,7 +508,9 @@ async def test_however_requests_are_split_they_get_their_responses_in_order_by_e
     monkeypatch.setattr(HttpConnection, "_enter", record)
     for seed in range(500):
         chance = random.Random(seed)
-        connections = Connections(Application(0).respond, lambda body, _: body, Fallback, bodies=BufferLimiter(one=0))
+        bodies = BufferLimiter(one=0)
+        connections = Connections(Application(0).respond, lambda body, _: body, create_fallback, bodies=bodies)
+        connections.fallback = Fallback if seed % 2 else None
         taker, connection = Taker(connections), connections()
         connection.connection_made(wire := Wire(connection))
         exchanges = [*chance.choices(EXCHANGES, k=seed % 5), chance.choice(LAST_EXCHANGES)]
