@@ -4,7 +4,8 @@
     dependencies       the documents that a change has to translate
     generated_entries  the entries that documents generate, and the documents of each
     state              the documents of a cluster, manual changes of entries, and submissions
-    submissions        submissions as JSON, and the rows in which documents are stored
+    submissions        submissions as JSON
+    rows               the rows in which documents are stored
     manual_changes     separates manual changes of an entry from its documents' part
     translation        `translate(documents)`: the entries that they generate, and what has no counterpart
     document           a document, its problems, and access to its fields

@@ -4,18 +4,15 @@ import asyncio
 import contextlib
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from eventloop.imports import import_in_thread
 from eventloop.memory import release_gradually
 from mesh.documents.consul import ONLY_IN_DEFAULT
+from mesh.documents.rows import decode_generating_documents
 from mesh.documents.state import DocumentId, Outcome, Rejected, SubmissionProblem
-from mesh.documents.submissions import (
-    ParsedSubmission,
-    decode_generating_documents,
-    parse_submission,
-)
 from mesh.entries.plan import Change, format_entry, key_of
 from model.acl.authorizer import Access
 from model.compat.log_formats import LogFormat
@@ -63,6 +60,9 @@ from server.query.context import Context
 from server.query.registry import WRITES, read, write
 from server.state.store import Store
 
+if TYPE_CHECKING:
+    from mesh.documents.submissions import ParsedSubmission
+
 
 @write("ConfigEntry.ApplyDocuments")
 async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> ConfigDocumentsResponse:
@@ -81,6 +81,9 @@ async def _apply_documents(
     context: Context, authz: Authorizer, args: ConfigDocumentsRequest
 ) -> ConfigDocumentsResponse:
     _require_any_right(authz, "read")
+    await import_in_thread("mesh.documents.submissions")  # With all translators, which most servers never need.
+    from mesh.documents.submissions import parse_submission
+
     try:
         submitted = await asyncio.to_thread(parse_submission, args.body)
     except ValueError as error:
@@ -166,7 +169,7 @@ def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Wat
     return IndexedConfigDocuments(documents=seen, index=index, results_filtered_by_acls=is_filtered)
 
 
-def _is_refused(submitted: ParsedSubmission, problems: Sequence[SubmissionProblem]) -> bool:
+def _is_refused(submitted: "ParsedSubmission", problems: Sequence[SubmissionProblem]) -> bool:
     """Return whether the submission is rejected as a whole; with `strict`, every problem counts."""
     is_partial = submitted.submission.partly
     return not is_partial and any(problem.refused or submitted.body.strict for problem in problems)
@@ -209,7 +212,7 @@ def _redact_entry_name(authz: Authorizer, key: EntryKey, is_submitted: bool = Fa
         raise PermissionDenied(f"this concerns a {key.kind} entry that the token may not read") from None
 
 
-def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, outcome: Outcome) -> None:
+def _check_rights(store: Store, authz: Authorizer, submitted: "ParsedSubmission", outcome: Outcome) -> None:
     """Raise RpcError unless the token may write all changes, or read them in a dry run."""
     submission = submitted.submission
     own_documents = {(submission.source, reference) for reference in submission.documents}
@@ -256,7 +259,7 @@ def _has_newer_denials(entry: Any) -> bool:
     )
 
 
-def _find_explicit_entries(submitted: ParsedSubmission, outcome: Outcome) -> set[EntryKey]:
+def _find_explicit_entries(submitted: "ParsedSubmission", outcome: Outcome) -> set[EntryKey]:
     """Return the entries in which a submission can put intentions into audit mode.
 
     In others, a manual one only returns when a policy's rule for its caller is removed, which must not be refused.
@@ -306,13 +309,15 @@ async def _write_entry(
 
 
 async def _reply(
-    submitted: ParsedSubmission, outcome: Outcome | None, problems: Sequence[SubmissionProblem]
+    submitted: "ParsedSubmission", outcome: Outcome | None, problems: Sequence[SubmissionProblem]
 ) -> ConfigDocumentsResponse:
     """Return the result of a submission; without an outcome nothing was written."""
     return ConfigDocumentsResponse(await asyncio.to_thread(_encode_reply, submitted, outcome, problems))
 
 
-def _encode_reply(submitted: ParsedSubmission, outcome: Outcome | None, problems: Sequence[SubmissionProblem]) -> bytes:
+def _encode_reply(
+    submitted: "ParsedSubmission", outcome: Outcome | None, problems: Sequence[SubmissionProblem]
+) -> bytes:
     positioned = [
         (submitted.positions.get(problem.document, -1) if problem.document is not None else -1, problem)
         for problem in problems

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from eventloop.fairness import checkpoint
 from gossip.consul import CLIENT_ROLE, is_older
 from gossip.core import Status
+from mesh.documents.rows import decode_rows, document_key
 from mesh.documents.state import FILES, SECURITY_KINDS, DocumentId, Outcome, Submission, SubmissionProblem
-from mesh.documents.submissions import decode_rows, document_key
 from model.compat.log_formats import LogFormat
 from server.compat.older_servers import find_older_servers
 from server.endpoints.namespaces.obstacles import find_older_agents

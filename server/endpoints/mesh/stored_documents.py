@@ -13,17 +13,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from eventloop.imports import import_in_thread
 from eventloop.offload import Unanswered, run_or_offload
-from mesh.documents.state import (
-    Outcome,
-    Rejected,
-    State,
-    Submission,
-    SubmissionProblem,
-    Takeover,
-    find_narrow_policies,
-)
-from mesh.documents.submissions import (
+from mesh.documents.rows import (
     COMPLETE,
     DOCUMENTS,
     ENTRIES,
@@ -33,6 +25,15 @@ from mesh.documents.submissions import (
     encode_document,
     encode_record,
     record_key,
+)
+from mesh.documents.state import (
+    Outcome,
+    Rejected,
+    State,
+    Submission,
+    SubmissionProblem,
+    Takeover,
+    find_narrow_policies,
 )
 from mesh.entries.plan import Change, key_of
 from mesh.entries.validation import normalize_entry
@@ -123,7 +124,8 @@ async def compile_documents(
     """Compile a submission: return the changes, with the rows of documents and records. `size` is that of the
     request; see `compile_entries` for the rest. Raises Rejected, RpcError.
     """
-    from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
+    await import_in_thread("mesh.documents.compiler")  # Before the fork, or each child would import it anew.
+    from mesh.documents.compiler import compile_entries
 
     def compile_pickled() -> bytes:
         outcome = compile_entries(_read_state(context), submission, may_write, readable)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
-from mesh.documents.submissions import DOCUMENTS
+from mesh.documents.rows import DOCUMENTS
 from model.codec.wire import Wire, from_wire
 from model.commands import CommandType
 from model.compat.consul_support import (

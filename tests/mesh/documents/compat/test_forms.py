@@ -5,8 +5,8 @@ import contextlib
 import pytest
 
 from mesh.documents.compat.kinds import KINDS
+from mesh.documents.rows import decode_rows, document_key, encode_document
 from mesh.documents.state import SECURITY_KINDS, Rejected
-from mesh.documents.submissions import decode_rows, document_key, encode_document
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 from tests.mesh.documents.fake_cluster import Written

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh.documents.submissions import COMPLETE, MAX_DOCUMENT
+from mesh.documents.rows import COMPLETE
+from mesh.documents.submissions import MAX_DOCUMENT
 from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
