@@ -14,7 +14,7 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -494,7 +494,7 @@ class DeltaXdsStream:
             resources = self._translate_snapshots(snapshots, source)
             if resources is None:
                 return False
-            is_undecided = partial(_is_undecided, frozenset(map(naming.owner_name, source.undecided)))
+            is_undecided = _match_owners(frozenset(map(naming.owner_name, source.undecided)))
             now = time.monotonic()
             resources = self.history.extend(resources, is_undecided, now, lambda: time.monotonic() > now + TIME_SLICE)
             if resources is None:
@@ -652,8 +652,10 @@ class DeltaXdsStream:
         self._call.finish(code, error.text)
 
 
-def _is_undecided(owners: Collection[str], name: str) -> bool:
-    return bool(owners) and (naming.owner_of(name) in owners or naming.is_module_filter(name))
+@lru_cache(1)  # Each stream keeps the result, and nearly all have no such owners.
+def _match_owners(owners: frozenset[str]) -> Callable[[str], bool]:
+    """Return a function that tells whether the resource with a name may belong to one of the owners."""
+    return lambda name: bool(owners) and (naming.owner_of(name) in owners or naming.is_module_filter(name))
 
 
 def strip_port(client: str) -> str:

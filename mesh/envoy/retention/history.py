@@ -3,7 +3,7 @@
 import math
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
 
 import msgspec
@@ -106,13 +106,13 @@ class ChainHistory:
     def __init__(self, delta: DeltaStream) -> None:
         self._delta = delta
         self._listeners: dict[str, _Listener] = {}
-        self._epochs = Counter[str]()
+        self._epochs: Counter[str] = Counter()
         """By listener, the epoch of its new chains. It outlives the listener, whose removal Envoy may never see."""
         self._plain: tuple[Mapping[str, Resource], Mapping[str, Resource]] | None = None
         """The last listeners and what has become of them, unless time or Envoy's responses may change that."""
         self._reported_at = -math.inf
         self._has_counted = False
-        self._unread: Iterator[tuple[str, str, ListenerState | None]] = iter(())
+        self._unread: Iterable[tuple[str, str, ListenerState | None]] = ()
         """Decodes the next of the versions that Envoy has presented."""
 
     def has_expired(self, now: float) -> bool:
@@ -138,6 +138,7 @@ class ChainHistory:
                 self._epochs[name] = zlib.crc32(version.encode()) + 1
             if must_pause():
                 return False
+        self._unread = ()
         return True
 
     def record_open(self, chains: Set[str] | None, has_counts: bool, ends_interval: bool, now: float) -> None:
