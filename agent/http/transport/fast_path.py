@@ -498,10 +498,8 @@ class HttpConnection(asyncio.Protocol):
 
     async def _wait_for_fallback(self) -> None:
         """Create aiohttp's server, and then look at the buffer again."""
-        connections = self._connections
         try:
-            fallback = await connections.create_fallback(connections)
-            connections.fallback = connections.fallback or fallback  # Other connections may have waited, too.
+            self._connections.fallback = await self._connections.create_fallback(self._connections)
         except Exception as error:  # The next such request tries again.
             log.error("cannot load aiohttp for a request: error=%s", error)
             self.close()

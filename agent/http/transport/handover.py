@@ -9,4 +9,4 @@ async def create_fallback(connections: Connections) -> FallbackServer:
     await import_in_thread("agent.http.transport.fallback")
     from agent.http.transport.fallback import Fallback
 
-    return Fallback(connections)
+    return connections.fallback or Fallback(connections)  # Several of them may have waited for the import.

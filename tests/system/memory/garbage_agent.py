@@ -41,7 +41,9 @@ def _list_cycles(objects: dict[int, Any], edges: dict[int, list[int]]) -> list[l
 
 def _is_made_once(one: Any) -> bool:
     """Return whether it is left by an import, or by msgspec when the OpenAPI document is made."""
-    return isinstance(one, type) or (isinstance(one, FunctionType) and one.__module__.startswith("msgspec."))
+    if isinstance(one, FunctionType):
+        return one.__module__.startswith("msgspec.")
+    return isinstance(one, type) or type(one).__module__.startswith("attr.")  # It builds aiohttp's classes.
 
 
 def _find_cycles(edges: dict[int, list[int]]) -> Iterator[list[int]]:
