@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import importlib
 import logging
 import random
 import socket
@@ -199,6 +200,8 @@ class Server(GossipPools):
             OSError: a port is in use. CorruptLog: the disk's state is damaged. ConfigurationError: it was removed.
         """
         config = self.config
+        if config.acl.enabled:  # At the first login it would hold the event loop.
+            importlib.import_module("server.acl.login.verifier")
         advertise_wan = config.wan.advertise if config.wan is not None else ""
         self.rpc_port = await self.listener.start(config.bind, config.rpc_port, config.advertise, advertise_wan)
         try:
@@ -393,7 +396,7 @@ class Server(GossipPools):
 
     @functools.cached_property
     def credentials(self) -> "Verifier":
-        """Verifies logins; loaded on first use, as the token parsers take 2 MB."""
+        """Verifies logins; loaded only with ACLs, as the token parsers take 2 MB."""
         from server.acl.login.verifier import Verifier
 
         return Verifier()

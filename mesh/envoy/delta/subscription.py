@@ -179,6 +179,8 @@ class Subscription:
         for name in removed:
             self.forget(name)
         self._shrink(len(names) + len(removed))
+        if not self.outdated:
+            self.outdated.clear()  # That frees its table.
 
     def stop_waiting(self) -> None:
         """Stop waiting for the acknowledgement of the last response; it may still come."""
