@@ -166,6 +166,17 @@ async def test_routes_disable_a_guard_only_while_no_current_chain_has_it(is_shar
     assert [response.kind for response in envoy.responses] == [ROUTES, LISTENER]
 
 
+async def test_chains_retire_and_get_epochs_without_parsing_their_listener(monkeypatch):
+    envoy = await start("http")
+    with monkeypatch.context() as patch:
+        patch.setattr(state, "parse_listener", None)
+        await envoy.allow("batch")
+        await envoy.update(**LOGS)
+    (public,) = (state.parse_listener(x.encoded) for x in envoy.listeners.values() if x.name.startswith("public"))
+    assert [chain.metadata.filter_metadata["lictor"]["epoch"] for chain in public.filter_chains] == [1, 1]
+    assert public.address.socket_address.port_value == 21000 and public.HasField("filter_chain_matcher")
+
+
 async def test_closing_the_way_out_closes_connections_that_passed_through():
     envoy = await start(proxy={"Mode": "transparent"})
     before = {chain for chain in envoy.chains("outbound") if b"original-destination" in chain[1]}

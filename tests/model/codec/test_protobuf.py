@@ -17,7 +17,9 @@ from model.codec.protobuf import (
     Message,
     ProtobufError,
     UnknownFieldError,
+    encode_other_fields,
     enumeration,
+    list_fields,
 )
 from model.codec.wire import Duration, Wire
 from model.go.time import ZERO_TIME, GoTime
@@ -167,3 +169,11 @@ class Numbers(NamedTuple):
 def test_invalid_declarations_are_rejected(message: Message[Any], reason: str) -> None:
     with pytest.raises(TypeError, match=reason):
         message.decode(b"")
+
+
+def test_a_field_is_taken_out_of_an_encoded_message() -> None:
+    others = {"identifier_value": "x" * 300, "negative_int_value": -1, "double_value": 0.5}
+    parts = [descriptor_pb2.UninterpretedOption.NamePart(name_part=text, is_extension=False) for text in "ab"]
+    encoded = descriptor_pb2.UninterpretedOption(name=parts, **others).SerializeToString()
+    assert list(list_fields(memoryview(encoded), 2)) == [part.SerializeToString() for part in parts]
+    assert encode_other_fields(encoded, 2) == descriptor_pb2.UninterpretedOption(**others).SerializeToString()
