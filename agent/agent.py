@@ -165,7 +165,9 @@ class Agent:
             self.local, registry_caller, config.datacenter, self.access.authorizer, self._has_namespaces
         )
         self.proxies = self._create_proxies()
-        self.proxy_tokens = ProxyTokens(self.local, self.namespace_tracker.deleted)
+        self.proxy_tokens = ProxyTokens(
+            self.local, self.namespace_tracker.deleted, self.access.authorizer, self.proxies.list_refusals
+        )
         self.on_demand: OnDemandSupervisor | None = None
         self.events = self._create_events()
 

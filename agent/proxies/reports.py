@@ -26,13 +26,14 @@ from mesh import naming
 from mesh.chains import UDP
 from mesh.explain import facts
 from mesh.services.sleep import is_sleeping
+from mesh.snapshot.calls.shared_parts import TransparentSnapshot
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from mesh.snapshot.settings import Settings
 from model.codec.wire import WireError, pack, unpack
 from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
 from model.scoped_ids import ScopedID
-from model.structs.catalog import HealthCheck, NodeService
+from model.structs.catalog import HealthCheck, NodeService, ServiceRef
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
 log = logging.getLogger("lictor.agent.proxy")
@@ -164,10 +165,11 @@ class ProxyInspector:
             return facts.ProxyState(), None
         with self._proxies.track(key, reads_http) as handle:
             snapshot = handle.snapshot
+        problems = [*self._xds_server.translation_problems(key), *self._proxies.list_refusals(key)]
         state = facts.ProxyState(
             running=True,
             complete=snapshot is not None,
-            problems=[*self._xds_server.translation_problems(key), *snapshot.problems] if snapshot is not None else [],
+            problems=[*problems, *snapshot.problems] if snapshot is not None else [],
             refused=self._xds_server.problems.get(key, {}),
             valid_before=snapshot.leaf.valid_before if snapshot is not None else 0.0,
             carries_bytes=not reads_http,
@@ -184,6 +186,8 @@ class ProxyInspector:
             report = msgspec.structs.replace(report, pod_services=list(map(_describe, (pod.main, *pod.further))))
         if snapshot is None:
             return report
+        if query.called and isinstance(snapshot, TransparentSnapshot):
+            report = msgspec.structs.replace(report, lacks_route=_lacks_route(snapshot, query.called))
         if node:  # Of another host's ports, only the proxy's own can be tested from here.
             is_stalled = await is_unresponsive(snapshot, is_local=False)
         else:
@@ -194,6 +198,12 @@ class ProxyInspector:
             )
             report = msgspec.structs.replace(report, ports=ports, endpoints=endpoints)
         return msgspec.structs.replace(report, state=msgspec.structs.replace(state, is_stalled=is_stalled))
+
+
+def _lacks_route(snapshot: TransparentSnapshot, label: str) -> bool:
+    prefix = naming.upstream_stats(ServiceRef(*naming.split_label(label)), snapshot.datacenter).lower()
+    chains = (chain for listener in snapshot.calls.outline.listeners for chain in listener.chains)
+    return label not in snapshot.calls.summary.clusters and all(x.stat_prefix.lower() != prefix for x in chains)
 
 
 def _describe(proxy: NodeService) -> facts.PodService:

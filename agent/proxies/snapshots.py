@@ -27,7 +27,7 @@ from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
 from mesh.snapshot.compose import Composition, OwnPart, compose
-from mesh.snapshot.dependencies import Dependency, Identity, IntentionUpstreams
+from mesh.snapshot.dependencies import Dependency, Identity, Intentions, IntentionUpstreams
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
 from mesh.snapshot.parts import Endpoint, Snapshot
 from model.errors import (
@@ -221,6 +221,17 @@ class ProxySnapshots:
             self._user_counts[proxy] -= 1
             if not self._user_counts[proxy]:
                 self._expire_later(proxy)
+
+    def list_refusals(self, proxy_id: ScopedID) -> list[str]:
+        """Return the intentions that a proxy keeps although the servers now refuse its token, with their reasons."""
+        handles = filter(None, map(self._handles.get, ((proxy_id, True), (proxy_id, False))))
+        return [
+            f"{dependency} may be outdated: {item.source.error}"
+            for handle in handles
+            if handle.follower.token == self._proxies.service_token(proxy_id)
+            for dependency, item in handle.follower.sources.items()
+            if type(dependency) is Intentions and item.source.version and isinstance(item.source.error, AccessDenied)
+        ]
 
     def find_deregistered(self, proxy_id: ScopedID) -> NodeService | None:
         """Return the last registration of a TCP proxy that has kept running without it."""

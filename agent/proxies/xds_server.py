@@ -186,7 +186,7 @@ class XdsServer:
                 stream.prune_chains()
                 await stream.recheck_token()
             if self.proxy_tokens is not None:
-                await self.proxy_tokens.replace_deleted(self._is_gone)
+                await self.proxy_tokens.replace_useless()
 
     def shed(self) -> None:
         """End some of the streams beyond this server's fair share; not all at once, since they reconnect elsewhere."""

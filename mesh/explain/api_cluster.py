@@ -261,13 +261,19 @@ class ApiCluster:
         return _convert(response, lambda data: None if data is None else str(data.get("State", "")))
 
     def proxies(
-        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self,
+        service: ServiceRef,
+        nodes: Sequence[str],
+        endpoints: Sequence[str] = (),
+        datacenter: str = "",
+        called: str = "",
     ) -> Sequence[ProxyReport] | Unknown:
         params = {
             "service": service.name,
             "ns": self._named(service.namespace),
             "node": list(nodes),
             "endpoint": list(endpoints),
+            "called": called,
             "dc": datacenter,
         }
         response = self._fetch("/v1/internal/ui/proxies", params)

@@ -13,7 +13,7 @@ from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.timeouts import default_timeout
 from mesh.intentions import covers
 from mesh.localities import locality_of
-from mesh.naming import PREPARED_QUERY
+from mesh.naming import PREPARED_QUERY, service_label
 from mesh.services.central_defaults import (
     TRANSPARENT,
     UPSTREAM_ROUTERS,
@@ -83,13 +83,17 @@ def _check_proxies(call: Call, cluster: Cluster, now: float, proxies: Rows, find
     results: list[Findings] = []
     path = CallPath()
     nodes = tuple(dict.fromkeys(row.node.node for row in proxies if row.node is not None))
-    reports = cluster.proxies(call.source, nodes)
+    reports = cluster.proxies(
+        call.source, nodes, called=service_label(call.destination.name, call.destination.namespace)
+    )
     for row in proxies:
         proxy_findings = Findings()
         if (proxy_path := _ProxyCheck(call, cluster, row, reports, proxy_findings).run(now)) is not None:
-            redelivers = proxy_path.redelivers and (path.redelivers or not results)
             path = proxy_path._replace(
-                place=locality_of(row), nodes=(*path.nodes, *proxy_path.nodes), redelivers=redelivers
+                place=locality_of(row),
+                nodes=(*path.nodes, *proxy_path.nodes),
+                redelivers=proxy_path.redelivers and (path.redelivers or not results),
+                lacks_route=proxy_path.lacks_route and (path.lacks_route or not results),
             )
         results.append(proxy_findings)
     is_partial = not all(result.has_fault for result in results)
@@ -153,7 +157,9 @@ class _ProxyCheck:
         upstream = self._upstream()
         if upstream is None:
             return None
-        path = self._call_path(upstream)._replace(nodes=nodes, redelivers=redelivers)
+        is_bound = upstream.local_bind_port or upstream.local_bind_socket_path
+        lacks_route = report is not None and report.lacks_route and not is_bound
+        path = self._call_path(upstream)._replace(nodes=nodes, redelivers=redelivers, lacks_route=lacks_route)
         carries_bytes = report is not None and report.state.carries_bytes
         self._check_datagrams(upstream, path, carries_bytes)
         return path._replace(protocol="tcp", carries_bytes=True) if carries_bytes else path

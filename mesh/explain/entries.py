@@ -67,6 +67,11 @@ class EntriesOnly:
         return _NOT_QUERIED
 
     def proxies(
-        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self,
+        service: ServiceRef,
+        nodes: Sequence[str],
+        endpoints: Sequence[str] = (),
+        datacenter: str = "",
+        called: str = "",
     ) -> Sequence[ProxyReport] | Unknown:
         return _NOT_QUERIED

@@ -57,6 +57,8 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         branches = _list_branches(resolved, path, cluster, findings)
         source = ServiceRef(PLAIN_CALLERS) if path.plain else call.source
         _Destination(resolved._replace(source=source), cluster, now, path).check(branches, findings)
+        if path.lacks_route and service == call.destination:
+            _report_missing_route(call, findings)
         if findings.has_fault:  # Otherwise the calls may go to a peer or another datacenter.
             missing = Findings()
             _check_namespace(call.destination, "", cluster, missing)
@@ -69,6 +71,13 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(str(call.source), str(call.destination), works, tuple(sorted(findings, key=_sort_key)))
+
+
+def _report_missing_route(call: Call, findings: Findings) -> None:
+    """Report a name without a route that is in another namespace or leads elsewhere, unless a reason is known."""
+    is_indirect = call.source.namespace != call.destination.namespace or any(x.kind == "redirected" for x in findings)
+    if is_indirect and not any(item.level in (Level.FAULT, Level.HIDDEN) for item in findings):
+        findings.fault("no-route", f"The transparent proxy of {call.source} has no route to {call.destination}")
 
 
 def _check_namespace(service: ServiceRef, peer: str, cluster: Cluster, findings: Findings) -> None:

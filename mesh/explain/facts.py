@@ -93,7 +93,7 @@ class CallPath(NamedTuple):
     calls to a peer. `port` is the named one that it calls, `router` the service whose routes it has for the
     destination. Calls of an `api_gateway` use that gateway's routes, and `plain` ones come without any proxy.
     `redelivers`: whether all the caller's proxies retry undelivered calls. `default_timeout` is theirs for requests in
-    seconds, 0 for none, None if it is unknown.
+    seconds, 0 for none, None if it is unknown. `lacks_route`: all are transparent, and report no way there.
     """
 
     datacenter: str = ""
@@ -109,6 +109,7 @@ class CallPath(NamedTuple):
     plain: bool = False
     redelivers: bool = False
     default_timeout: float | None = None
+    lacks_route: bool = False
 
 
 class ProxyState(Wire, frozen=True):
@@ -152,13 +153,14 @@ MAX_AGENTS = 200
 class ProxyQuery(Wire, frozen=True):
     """A query for a service's proxies, or for a gateway. Each probes the `endpoints` (`address:port`) that it calls.
 
-    `skip` is the number of responses that the sender already has.
+    `skip` is the number of responses that the sender already has. `called` is the label of a service that they call.
     """
 
     endpoints: Annotated[list[str] | None, WIRE_OMIT] = None
     service: str = ""
     skip: Annotated[int, WIRE_OMIT] = 0
     namespace: Annotated[Stored, WIRE_OMIT] = ""
+    called: Annotated[str, WIRE_OMIT] = ""
 
 
 class PodService(Wire, frozen=True):
@@ -175,6 +177,7 @@ class ProxyReport(Wire, frozen=True):
     `ports` are those of the service behind it, None if they could not be probed; `endpoints` are those of the query
     that cannot be reached, with the reason. `request_timeout` is its own for the service's responses, in seconds: 0 for
     none, None for Envoy's default. `pod_services` are those of a Pod that has several, the main one first.
+    `lacks_route`: it is transparent, and has nothing for the `called` service of the query.
     """
 
     endpoints: Annotated[dict[str, str] | None, WIRE_OMIT] = None
@@ -184,6 +187,7 @@ class ProxyReport(Wire, frozen=True):
     state: ProxyState = ProxyState()
     request_timeout: Annotated[float | None, OMIT, WIRE_OMIT] = None
     pod_services: Annotated[list[PodService] | None, OMIT, WIRE_OMIT] = None
+    lacks_route: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class ProxyReports(Wire, frozen=True):
@@ -236,7 +240,12 @@ class Cluster(Protocol):
         """Return the state of the connection to a peer, such as "ACTIVE"; None without such a peer."""
 
     def proxies(
-        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self,
+        service: ServiceRef,
+        nodes: Sequence[str],
+        endpoints: Sequence[str] = (),
+        datacenter: str = "",
+        called: str = "",
     ) -> Sequence[ProxyReport] | Unknown:
         """Return what the agents of `nodes` report about the proxies of a service; see `ProxyQuery`.
 

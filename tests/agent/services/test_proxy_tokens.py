@@ -1,9 +1,12 @@
-"""Whose token may replace the deleted one of a proxy's registration."""
+"""Whose token may replace the useless one of a proxy's registration."""
 
 from typing import Any
 
+import pytest
+
 from agent.services.local_state import LocalState
 from agent.services.proxy_tokens import ProxyTokens
+from model.errors import ACLNotFound, RpcError
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, Node, NodeService
 
@@ -26,15 +29,19 @@ def register(local: LocalState, service: str, token: str) -> None:
     local.put_service(NodeService(kind="connect-proxy", id="p", service="p", proxy=proxy), token)
 
 
-def create(token: str = "gone", deleted: tuple[str, ...] = ()) -> tuple[LocalState, Any]:
+def create(token: str = "gone", deleted: tuple[str, ...] = (), is_refused: bool = False) -> tuple[LocalState, Any]:
     nobody: Any = None
     local = LocalState(nobody, Node(node="n"), False)
     register(local, "db", token)
-    return local, ProxyTokens(local, deleted)
+    return local, ProxyTokens(local, deleted, resolve, lambda _: is_refused)
 
 
-async def is_gone(token: str) -> bool:
-    return token == "gone"
+async def resolve(token: str) -> Any:
+    if token == "gone":
+        raise ACLNotFound
+    if token == "unknown":
+        raise RpcError("No known Consul servers")
+    return Writes("db" if token == "valid" else "")
 
 
 async def test_only_a_token_that_may_write_the_service_takes_over() -> None:
@@ -43,16 +50,20 @@ async def test_only_a_token_that_may_write_the_service_takes_over() -> None:
         local.put_check(HealthCheck(node="n", check_id=name, service_id="p"), None, token)
     tokens.offer(PROXY, "db", Writes("db"))
     tokens.offer(PROXY, "web", Writes("web"))
-    await tokens.replace_deleted(is_gone)
+    await tokens.replace_useless()
     assert local.service_token(PROXY) == local.check_token(ScopedID("same", "")) == "db"
     assert local.check_token(ScopedID("other", "")) == "valid"
 
 
-async def test_a_valid_token_stays() -> None:
-    local, tokens = create("valid")
+@pytest.mark.parametrize(
+    ("token", "is_refused", "stays"),
+    [("valid", False, True), ("unknown", False, True), ("emptied", False, False), ("valid", True, False)],
+)
+async def test_a_token_stays_unless_it_is_known_to_lack_rights(token: str, is_refused: bool, stays: bool) -> None:
+    local, tokens = create(token, is_refused=is_refused)
     tokens.offer(PROXY, "db", Writes("db"))
-    await tokens.replace_deleted(is_gone)
-    assert local.service_token(PROXY) == "valid"
+    await tokens.replace_useless()
+    assert local.service_token(PROXY) == (token if stays else "db")
 
 
 async def test_an_offer_holds_neither_for_another_service_nor_after_the_deletion_of_its_namespace() -> None:
@@ -60,5 +71,5 @@ async def test_an_offer_holds_neither_for_another_service_nor_after_the_deletion
         local, tokens = create(deleted=deleted)
         tokens.offer(PROXY, "db", Writes("db"))
         register(local, service, "gone")
-        await tokens.replace_deleted(is_gone)
+        await tokens.replace_useless()
         assert local.service_token(PROXY) == "gone"

@@ -167,7 +167,12 @@ class World(EntriesOnly):
         return self.peers.get(peer)
 
     def proxies(
-        self, service: ServiceRef, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
+        self,
+        service: ServiceRef,
+        nodes: Sequence[str],
+        endpoints: Sequence[str] = (),
+        datacenter: str = "",
+        called: str = "",
     ) -> Sequence[ProxyReport] | Unknown:
         reports = []
         for _, row in self.rows:

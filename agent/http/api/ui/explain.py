@@ -108,6 +108,7 @@ class OwnRoutes:
             Param("service", "The service behind the proxies, or the name of a gateway.", required=True),
             Param("node", "A node on which it has proxies.", many=True),
             Param("endpoint", "An `address:port` that the proxies connect to, which the agent probes.", many=True),
+            Param("called", "A service (`default/NAMESPACE/NAME` or `NAME`) that transparent proxies need a route to."),
             *WRITE,
         ),
         answer=[ProxyReport],
@@ -122,7 +123,7 @@ async def proxy_reports(request: ApiRequest) -> Any:
     if datacenter == request.agent.config.datacenter:
         namespace, authz = await request.scope()
         authz.require("service", "write", service)
-        query = ProxyQuery(service=service, endpoints=endpoints, namespace=namespace)
+        query = ProxyQuery(service=service, endpoints=endpoints, namespace=namespace, called=request.param("called"))
         return request.json(await inspector.collect(query, nodes))
     try:
         return request.json(await inspector.collect_from(datacenter, service, nodes, request.token, request.namespace))

@@ -1,4 +1,4 @@
-"""A sidecar whose registration's token is deleted, while its own stays valid."""
+"""A sidecar whose registration's token is deleted or loses its rights, while its own stays valid."""
 
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,8 +14,8 @@ from tests.system.connect_proxy.echo import answers, echoing
 ROOT = "10000000-0000-4000-8000-000000000001"
 
 
-@pytest.mark.parametrize("data_plane", ["envoy", "host", "built-in"])
-def test_a_sidecar_still_learns_of_denials(tmp_path: Path, data_plane: str) -> None:
+@pytest.mark.parametrize(("data_plane", "is_deleted"), [("envoy", False), ("host", True), ("built-in", True)])
+def test_a_sidecar_still_learns_of_denials(tmp_path: Path, data_plane: str, is_deleted: bool) -> None:
     grpc, behind, upstream, first, second = free_ports(5)
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
     agent = Agent(tmp_path / "agent", ["-dev"], {"acl": acl, "ports": {"grpc": grpc}})
@@ -46,7 +46,7 @@ def test_a_sidecar_still_learns_of_denials(tmp_path: Path, data_plane: str) -> N
             stack.enter_context(Mesh(agent, tmp_path / "mesh")).envoy("db", *flags)
         until(lambda: answers(upstream))
 
-        agent.json("DELETE", f"/v1/acl/token/{operator['AccessorID']}?token={ROOT}")
+        agent.json("DELETE" if is_deleted else "PUT", f"/v1/acl/token/{operator['AccessorID']}?token={ROOT}", {})
         decide("deny")
         until(lambda: not answers(upstream))
         decide("allow")

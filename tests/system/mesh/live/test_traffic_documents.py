@@ -286,3 +286,17 @@ def test_services_without_instances_are_called_where_their_entries_lead(shop: Ca
     shop.wait(lambda: responder(shop.address("later")) == "standby")
     assert shop.address("primary") == primary
     shop.wait(lambda: responder(primary) == "standby")
+
+
+def test_explain_knows_which_names_have_no_route(shop: Caller) -> None:
+    mesh = shop.mesh
+    mesh.serve("target")
+    for name in ("nickname", "x-gateway-route-1"):
+        mesh.write("service-resolver", name, Redirect={"Service": "target"})
+
+    def list_kinds(name: str) -> set[str]:
+        found = mesh.agent.json("GET", f"/v1/internal/ui/explain?source=shop&destination={name}")
+        return {item["Kind"] for item in found["Findings"]}
+
+    shop.wait(lambda: "no-route" in list_kinds("x-gateway-route-1"))
+    shop.wait(lambda: list_kinds("nickname") & {"redirected", "no-route"} == {"redirected"})
