@@ -48,7 +48,7 @@ class ProxyTokens:
         for proxy_id, offer in list(self._offers.items()):
             await checkpoint()
             old = self._local.service_token(proxy_id)
-            is_needed = old not in ("", offer[0]) and await self._is_useless(old, proxy_id, offer[1])
+            is_needed = old != offer[0] and await self._is_useless(old, proxy_id, offer[1])
             proxy = self._local.registered.get(proxy_id)
             if proxy is None or defaults_name(proxy) != offer[1] or proxy.namespace in self._deleted_namespaces:
                 self._offers.pop(proxy_id, None)  # A namespace's successor inherits no proxies.
@@ -63,6 +63,8 @@ class ProxyTokens:
     async def _is_useless(self, token: str, proxy_id: ScopedID, service: str) -> bool:
         if self._is_refused(proxy_id):
             return True
+        if not token:  # The agent may still be waiting for its own.
+            return False
         try:
             authorizer = await self._resolve(token)
         except RpcError as error:

@@ -1,5 +1,6 @@
 """Whose token may replace the useless one of a proxy's registration."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -30,8 +31,8 @@ def register(local: LocalState, service: str, token: str) -> None:
 
 
 def create(token: str = "gone", deleted: tuple[str, ...] = (), is_refused: bool = False) -> tuple[LocalState, Any]:
-    nobody: Any = None
-    local = LocalState(nobody, Node(node="n"), False)
+    no_tokens: Any = SimpleNamespace(registration_token=lambda from_file: "")
+    local = LocalState(no_tokens, Node(node="n"), False)
     register(local, "db", token)
     return local, ProxyTokens(local, deleted, resolve, lambda _: is_refused)
 
@@ -64,6 +65,14 @@ async def test_a_token_stays_unless_it_is_known_to_lack_rights(token: str, is_re
     tokens.offer(PROXY, "db", Writes("db"))
     await tokens.replace_useless()
     assert local.service_token(PROXY) == (token if stays else "db")
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_the_anonymous_token_is_replaced_only_once_it_has_stopped_working(is_refused: bool) -> None:
+    local, tokens = create("", is_refused=is_refused)
+    tokens.offer(PROXY, "db", Writes("db"))
+    await tokens.replace_useless()
+    assert local.service_token(PROXY) == ("db" if is_refused else "")
 
 
 async def test_an_offer_holds_neither_for_another_service_nor_after_the_deletion_of_its_namespace() -> None:
