@@ -105,7 +105,12 @@ async def race(*works: Coroutine[Any, Any, Any]) -> Any:
     """Run coroutines until one ends, and cancel the others. Returns or raises what the first one did."""
     async with Tasks() as tasks:
         started = [tasks.start(work) for work in works]
-        done, _ = await asyncio.wait(started, return_when=asyncio.FIRST_COMPLETED)
+        try:
+            done, _ = await asyncio.wait(started, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in started:
+                if task.done() and not task.cancelled():
+                    task.exception()  # One cause may end several, and the caller too: that is not worth a log entry.
         return next(task for task in started if task in done).result()
 
 

@@ -75,7 +75,8 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
 
 def _report_missing_route(call: Call, findings: Findings) -> None:
     """Report a name without a route that is in another namespace or leads elsewhere, unless a reason is known."""
-    is_indirect = call.source.namespace != call.destination.namespace or any(x.kind == "redirected" for x in findings)
+    is_routed = any(item.kind in ("redirected", "route-answers") for item in findings)
+    is_indirect = is_routed or call.source.namespace != call.destination.namespace
     if is_indirect and not any(item.level in (Level.FAULT, Level.HIDDEN) for item in findings):
         findings.fault("no-route", f"The transparent proxy of {call.source} has no route to {call.destination}")
 

@@ -36,7 +36,7 @@ ADVICE = {
     "port-unknown": "Correct the upstream's destination_port, or register the service with a port of that name.",
     "udp-not-sent": "Give the caller an Envoy, and an upstream with a local_bind_port.",
     "around-the-mesh": "Call SERVICE.virtual.consul, or make the proxies of the called service transparent.",
-    "no-route": "Let the caller's token read that namespace, or declare an upstream with a port.",
+    "no-route": "Declare an upstream with a port. For another namespace, check that the caller's token reads it.",
     "no-virtual-address": "Register the service again with a sidecar, or declare an upstream with a port.",
     "gateway-does-not-serve": "Add the service to the gateway's configuration entry.",
     "no-gateway-route": "Write a route for it, and check in its Status that it is bound to a listener.",

@@ -21,6 +21,8 @@ log = logging.getLogger("lictor.acl")
 
 CALL_GRACE = 15.0
 """Maximum seconds from the refresh of a token to the end of the call that needed it."""
+UNKNOWN_TTL = 1.0
+"""Seconds for which a token counts as unknown: it may be new, and the server that was asked a moment behind."""
 _MAX_CACHED_TOKENS = 1024
 """Maximum cached tokens, for valid and for unknown ones each."""
 ReadToken = Callable[[ACLTokenGetRequest], Awaitable[ACLTokenResponse]]
@@ -78,7 +80,8 @@ class RemoteTokens:
             self._valid_tokens[secret] = cached
         else:
             cached = self._unknown_tokens.get(secret)
-        if cached is None or self._clock() - cached.at >= self._settings.token_ttl:
+        ttl = self._settings.token_ttl
+        if cached is None or self._clock() - cached.at >= (ttl if cached.authorizer else min(ttl, UNKNOWN_TTL)):
             self._store(secret, await self._fetch(secret, cached))
 
     def authorizer(self, secret: str) -> TokenAuthorizer:

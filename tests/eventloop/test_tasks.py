@@ -156,6 +156,19 @@ async def test_an_exception_that_the_caller_leaves_is_logged(caplog: pytest.LogC
     assert "in the clean-up" in caplog.text
 
 
+async def test_a_race_that_is_cancelled_as_a_runner_fails_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    async def fail_and_cancel() -> None:
+        asyncio.get_running_loop().call_soon(racing.cancel)
+        raise ConnectionResetError
+
+    racing = asyncio.create_task(race(fail_and_cancel(), asyncio.sleep(60)))
+    await asyncio.wait([racing])
+    assert racing.cancelled()
+    racing = None
+    gc.collect()
+    assert not caplog.records
+
+
 async def test_a_race_ends_the_others_and_raises_the_winners_error() -> None:
     ended = []
 

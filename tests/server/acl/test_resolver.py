@@ -17,7 +17,7 @@ from model.structs.acl import (
     ACLTokenGetRequest,
     ACLTokenResponse,
 )
-from server.acl.remote import RemoteTokens
+from server.acl.remote import UNKNOWN_TTL, RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.acl.settings import AclSettings
 from server.query.dispatch import dispatch
@@ -223,6 +223,10 @@ async def test_a_client_caches_tokens_for_its_ttl() -> None:
         with pytest.raises(RpcError, match="ACL not found"):
             await client.may(token.secret_id)
     assert client.asking.calls == 2, "that there is none is remembered, too"
+    client.now += UNKNOWN_TTL
+    with pytest.raises(RpcError, match="ACL not found"):
+        await client.may(token.secret_id)
+    assert client.asking.calls == 3, "but only for a moment, as the token may be new"
     assert not await client.may("")
     client.remote.clear()
     with pytest.raises(RpcError, match="ACL not found"):
