@@ -231,7 +231,7 @@ async def test_a_client_caches_tokens_for_its_ttl() -> None:
     client.remote.clear()
     with pytest.raises(RpcError, match="ACL not found"):
         await client.may(token.secret_id)
-    assert client.asking.calls == 4
+    assert client.asking.calls == 5
 
 
 @pytest.mark.parametrize(
