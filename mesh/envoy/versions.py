@@ -5,8 +5,6 @@ Release = tuple[int, int]
 
 MIN_RELEASE: Release = (1, 23)
 """The oldest supported release. Earlier ones reject the regular expressions that every intention has."""
-REPEATED_TAGS: Release = (1, 24)
-"""The first release that takes several expressions for one tag of its metrics."""
 RECONNECT_BACKOFF: Release = (1, 27)
 """From this release on, lictor shortens the time before Envoy reconnects, which is otherwise up to 30 seconds."""
 CONNECTION_MONITOR: Release = (1, 30)

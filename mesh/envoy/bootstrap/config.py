@@ -16,7 +16,7 @@ from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags, traffic_sink
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_NAMESPACE, cluster_tags, upstream_tags
 from mesh.envoy.log_format import admin_log, file_log
-from mesh.envoy.versions import CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, REPEATED_TAGS, Release
+from mesh.envoy.versions import CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, Release
 from mesh.naming import AGENT_CLUSTER
 from model.go.template import TemplateError, render_template
 from model.namespaces import DEFAULT_PARTITION, Stored, spelled
@@ -513,13 +513,11 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
     owner = OWNER if options.whole_host else ""
     tags = consul_tags.cluster_tags if options.for_others and not owner else partial(cluster_tags, owner)
     legacy_tags = tags() if options.old_tags else {}
-    can_repeat = not options.for_others and options.release is not None and options.release >= REPEATED_TAGS
-    words = ("tcp", "http") if can_repeat else ("(?:tcp|http)",)
-    expressions = [
-        *((f"consul.destination.{name}", regex) for name, regex in tags("(?:passthrough~)?").items()),
-        *((f"consul.upstream.{name}", regex) for word in words for name, regex in upstream_tags(owner, word).items()),
-        *((f"consul.{name}", regex) for name, regex in legacy_tags.items() if name not in ("partition", "peer")),
-    ]
+    expressions = {
+        **{f"consul.destination.{name}": regex for name, regex in tags("(?:passthrough~)?").items()},
+        **{f"consul.upstream.{name}": regex for name, regex in upstream_tags(owner).items()},
+        **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
+    }
     source = {
         "service": options.source or options.service,
         "namespace": spelled(options.namespace),
@@ -528,13 +526,13 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
     fixed = {f"consul.source.{name}": value for name, value in (*source.items(), ("datacenter", options.datacenter))}
     if options.whole_host:
         del fixed["consul.source.service"]
-        expressions.append(("consul.source.service", SOURCE_NAME if options.hosts_namespaces else SOURCE))
+        expressions["consul.source.service"] = SOURCE_NAME if options.hosts_namespaces else SOURCE
         if options.hosts_namespaces:
             del fixed["consul.source.namespace"]
-            expressions.append(("consul.source.namespace", SOURCE_NAMESPACE))
+            expressions["consul.source.namespace"] = SOURCE_NAMESPACE
     else:
         fixed = {"local_cluster": options.service, **fixed}
-    regex_tags = [{"regex": regex, "tag_name": name} for name, regex in expressions]
+    regex_tags = [{"regex": regex, "tag_name": name} for name, regex in expressions.items()]
     return regex_tags + [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
 
 

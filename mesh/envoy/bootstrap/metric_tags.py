@@ -49,12 +49,14 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
     }
 
 
-def upstream_tags(owner: str, first_word: str) -> dict[str, str]:
-    """Like `cluster_tags`, for upstream listeners: `http.upstream.SERVICE.NAMESPACE.default.DATACENTER.METRIC`.
+def upstream_tags(owner: str = "") -> dict[str, str]:
+    """Like `cluster_tags`, for upstream listeners.
 
-    `first_word` matches `http`, `tcp` or both. Envoy searches all metrics for an expression that has no plain one.
+    Their metrics are `http.upstream.SERVICE.NAMESPACE.default.DATACENTER.METRIC`. They have to be searched in all
+    metrics: Envoy sorts expressions by a first word, and here there are two. An expression for each word would be
+    quicker, but Envoy would then print the labels in another order than with Consul.
     """
-    start, part = rf"^{first_word}\.{owner}upstream", _PART
+    start, part = rf"^(?:tcp|http)\.{owner}upstream", _PART
     return {
         "service": rf"{start}(?:_peered)?\.(({part})(?:\.{part})?(?:\.{part})?\.{part}\.)",
         "datacenter": rf"{start}\.({part}(?:\.{part})?(?:\.{part})?\.({part})\.)",

@@ -16,7 +16,7 @@ def tags_of(
     """What is left of a metric's name, and the tags found in it."""
     agent = Address("127.0.0.1", 1)
     wanted = Bootstrap("shop-sidecar-proxy", "shop", "dc1", agent, agent, whole_host=whole_host, old_tags=old)
-    wanted = wanted._replace(for_others=for_others, hosts_namespaces=hosts_namespaces, release=(1, 40))
+    wanted = wanted._replace(for_others=for_others, hosts_namespaces=hosts_namespaces)
     found, taken = {}, set()
     for tag in compose_bootstrap(wanted)["stats_config"]["stats_tags"]:
         match = re.search(tag.get("regex", "$^"), metric)
@@ -104,14 +104,6 @@ def test_listeners_of_upstreams_are_named_too() -> None:
     left, found = tags_of("http.shop~upstream_peered.web.default.east.downstream_cx_total", whole_host=True)
     assert found["upstream.peer"] == "east"
     assert found["source.service"] == "shop"
-
-
-@pytest.mark.parametrize(("release", "repeats"), [(None, False), ((1, 23), False), ((1, 24), True)])
-def test_expressions_begin_with_a_plain_word_where_a_tag_may_have_several(release, repeats: bool) -> None:
-    agent = Address("127.0.0.1", 1)
-    tags = compose_bootstrap(Bootstrap("p", "shop", "dc1", agent, agent, release=release))["stats_config"]["stats_tags"]
-    assert all(re.match(r"\^\w+\\\.", tag["regex"]) for tag in tags if "regex" in tag) == repeats
-    assert (len({tag["tag_name"] for tag in tags}) < len(tags)) == repeats
 
 
 @pytest.mark.parametrize(
