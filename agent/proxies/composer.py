@@ -63,9 +63,11 @@ class Source(Protocol):
 class Follower:
     """A composition, and the dependencies that it follows with a token."""
 
-    __slots__ = ("changed", "compose", "missing", "sources", "timer", "token")
+    __slots__ = ("changed", "compose", "missing", "sources", "subject", "timer", "token")
 
-    def __init__(self, compose: Callable[[], Awaitable[None]], token: Token = "") -> None:
+    def __init__(self, subject: object, compose: Callable[[], Awaitable[None]], token: Token = "") -> None:
+        self.subject = subject
+        """What it composes, for the log."""
         self.compose = compose
         self.token = token
         self.sources: dict[Dependency[Any], Followed] = {}
@@ -156,7 +158,7 @@ class Composer:
                 try:
                     await follower.compose()
                 except Exception:
-                    log.exception("cannot compose the snapshot of a proxy")
+                    log.exception("cannot compose the snapshot of a proxy: proxy=%s", follower.subject)
             await checkpoint()
 
     def await_replies(self, follower: Follower, count: int) -> None:

@@ -37,7 +37,7 @@ class CallsSource:
         self._last = CallsComposition()
         self._unanswered: Set[Dependency[Any]] = frozenset()
         """The followed dependencies that have never had a reply."""
-        self._follower: Follower | None = Follower(self._compose, token)
+        self._follower: Follower | None = Follower(wanted, self._compose, token)
         composer.compose_soon(self._follower)
 
     def refresh_now(self) -> None:

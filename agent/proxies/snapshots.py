@@ -207,7 +207,7 @@ class ProxySnapshots:
         proxy = proxy_id, reads_http
         if proxy not in self._handles:
             handle = self._handles[proxy] = ProxySnapshotHandle()
-            handle.follower = Follower(partial(self._compose, proxy))
+            handle.follower = Follower(proxy_id, partial(self._compose, proxy))
             self._by_follower[handle.follower] = handle
             self._namespaces.set_user(proxy_id.namespace, proxy, True)
             self._compose_soon(proxy)
