@@ -265,7 +265,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     tracing = _parse_object(settings, "envoy_tracing_json")
     if tracing:
         document["tracing"] = tracing
-    document["dynamic_resources"] = _dynamic_resources(bootstrap.token, bootstrap.release)
+    document["dynamic_resources"] = _dynamic_resources(bootstrap)
     return document
 
 
@@ -292,14 +292,16 @@ def enable_internal_listeners(document: dict[str, Any], release: Release | None)
         runtime["envoy.reloadable_features.enable_send_rst_on_user_space_socket"] = False
 
 
-def _dynamic_resources(token: str, release: Release | None) -> dict[str, Any]:
+def _dynamic_resources(options: Bootstrap) -> dict[str, Any]:
+    token, release = options.token, options.release
     source = {"ads": {}, "initial_fetch_timeout": "0s", "resource_api_version": "V3"}
     client: dict[str, Any] = {"cluster_name": AGENT_CLUSTER}
     if release is not None and release >= RECONNECT_BACKOFF:  # A denial may be waiting when the agent returns.
         client["retry_policy"] = {"retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}}
     services = {"initial_metadata": [{"key": "x-consul-token", "value": token}], "envoy_grpc": client}
     ads: dict[str, Any] = {"api_type": "DELTA_GRPC", "transport_api_version": "V3", "grpc_services": services}
-    ads["set_node_on_first_message_only"] = True  # It lists Envoy's extensions, in 60 kB.
+    if not options.for_others:
+        ads["set_node_on_first_message_only"] = True  # It lists Envoy's extensions, in 60 kB.
     return {"lds_config": source, "cds_config": dict(source), "ads_config": ads}
 
 

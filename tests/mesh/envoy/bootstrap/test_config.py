@@ -112,3 +112,10 @@ def test_an_envoy_that_can_reconnects_within_seconds(release, interval):
     options = Bootstrap("p", "web", "dc1", Address("127.0.0.1", 8502), Address("127.0.0.1", 19000), release=release)
     client = compose_bootstrap(options)["dynamic_resources"]["ads_config"]["grpc_services"]["envoy_grpc"]
     assert client.get("retry_policy", {}).get("retry_back_off", {}).get("max_interval") == interval
+
+
+@pytest.mark.parametrize(("for_others", "expected"), [(False, True), (True, None)])
+def test_envoy_describes_itself_once_unless_the_document_is_for_other_tools(for_others, expected) -> None:
+    agent = Address("127.0.0.1", 8502)
+    document = compose_bootstrap(Bootstrap("p", "web", "dc1", agent, agent, for_others=for_others))
+    assert document["dynamic_resources"]["ads_config"].get("set_node_on_first_message_only") is expected
