@@ -96,7 +96,7 @@ def _read_hosts(listener: Fields) -> Iterator[tuple[str, str, str]]:
 
 def _service_patterns(draft: Draft, owner: str, host: str, excludes: bool) -> Iterator[str]:
     """Yield the patterns, with lictor's namespaces and names, for the Services of a namespace that a host covers."""
-    if owner == "*" and not host.startswith("*") and (label := catalog_service(host)):
+    if label := catalog_service(host):  # It names its namespace itself.
         service, within = naming.split_label(label)
         yield f"{spelled(within)}/{service}"
         return

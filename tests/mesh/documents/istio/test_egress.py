@@ -63,6 +63,12 @@ def test_a_sidecar_from_a_file_stays_in_its_namespace() -> None:
     assert (policy.selector.kubernetes_namespace, policy.egress.hosts) == ("team", ["team/*", "default/*"])
 
 
+def test_a_sidecar_names_services_of_the_catalog() -> None:
+    hosts = "['*/*.service.consul', './db.service.shop.ns.consul', '*/*.virtual.data.ns.consul', '~/a.service.consul']"
+    policy = entry(translated("Sidecar", f"egress: [{{hosts: {hosts}}}]"), "workload-policy")
+    assert policy.egress.hosts == ["default/*", "shop/db", "data/*", "~default/a"]
+
+
 def test_servers_of_a_gateway_pass_tls_through_or_stay_closed() -> None:
     servers = """servers: [
         {port: {number: 443, protocol: HTTPS}, hosts: [a.example], tls: {mode: PASSTHROUGH}},
