@@ -58,7 +58,7 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         source = ServiceRef(PLAIN_CALLERS) if path.plain else call.source
         _Destination(resolved._replace(source=source), cluster, now, path).check(branches, findings)
         if path.lacks_route and service == call.destination:
-            _report_missing_route(call, findings)
+            _report_missing_route(call, cluster, findings)
         if findings.has_fault:  # Otherwise the calls may go to a peer or another datacenter.
             missing = Findings()
             _check_namespace(call.destination, "", cluster, missing)
@@ -68,16 +68,21 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     works = next((word for level, word in decided.items() if level in levels), "yes")
     if works == "no":  # Findings that point elsewhere are no help then.
         findings = Findings(item for item in findings if item.kind not in VISIBLE_ELSEWHERE_KINDS)
+    if any(item.kind in ("outside-egress", "no-route") for item in findings):  # No call uses the mesh then.
+        findings = Findings(item for item in findings if item.kind != "around-the-mesh")
     if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(str(call.source), str(call.destination), works, tuple(sorted(findings, key=_sort_key)))
 
 
-def _report_missing_route(call: Call, findings: Findings) -> None:
-    """Report a name without a route that is in another namespace or leads elsewhere, unless a reason is known."""
+def _report_missing_route(call: Call, cluster: Cluster, findings: Findings) -> None:
+    """Report a name without a route, unless a reason is known, or it may be called outside the mesh."""
+    if any(item.level in (Level.FAULT, Level.HIDDEN) for item in findings):
+        return
+    rows = cluster.instances(InstanceQuery(call.destination, connect=True))
+    has_sidecars = not isinstance(rows, Unknown) and any(x.service and x.service.kind == CONNECT_PROXY for x in rows)
     is_routed = any(item.kind in ("redirected", "route-answers") for item in findings)
-    is_indirect = is_routed or call.source.namespace != call.destination.namespace
-    if is_indirect and not any(item.level in (Level.FAULT, Level.HIDDEN) for item in findings):
+    if has_sidecars or is_routed or call.source.namespace != call.destination.namespace:
         findings.fault("no-route", f"The transparent proxy of {call.source} has no route to {call.destination}")
 
 

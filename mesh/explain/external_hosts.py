@@ -83,7 +83,8 @@ def check_egress(call: Call, cluster: Cluster, findings: Findings) -> None:
             continue
         text = f"The Egress of {call.source} does not include {service}, so calls"
         if scope.passes_through:
-            findings.hidden("outside-egress", f"{text} pass without the mesh, and work only where it accepts that")
+            text += " pass without the mesh: they fail at its name in virtual.consul, and wherever it requires the mesh"
+            findings.hidden("outside-egress", text)
         else:
             findings.fault("outside-egress", f"{text} are refused")
 

@@ -36,7 +36,7 @@ ADVICE = {
     "port-unknown": "Correct the upstream's destination_port, or register the service with a port of that name.",
     "udp-not-sent": "Give the caller an Envoy, and an upstream with a local_bind_port.",
     "around-the-mesh": "Call SERVICE.virtual.consul, or make the proxies of the called service transparent.",
-    "no-route": "Declare an upstream with a port. For another namespace, check that the caller's token reads it.",
+    "no-route": "Check that the caller's token is valid and may read the service, or declare an upstream with a port.",
     "no-virtual-address": "Register the service again with a sidecar, or declare an upstream with a port.",
     "gateway-does-not-serve": "Add the service to the gateway's configuration entry.",
     "no-gateway-route": "Write a route for it, and check in its Status that it is bound to a listener.",
@@ -44,7 +44,10 @@ ADVICE = {
     "client-certificate-required": "",
     "plain-call": "",
     # Proxies
-    "proxy-not-running": "Start it: lictor connect envoy -sidecar-for=ID or lictor connect proxy.",
+    "proxy-not-running": (
+        "Start it: lictor connect envoy -sidecar-for=ID or lictor connect proxy. "
+        "If it is running, check its token: it enforces its last intentions, not the present ones."
+    ),
     "proxy-stalled": "Check whether its process is stopped or overloaded, or restart it.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
     "proxy-lacks-rights": "Register the service with a token that has a service identity.",

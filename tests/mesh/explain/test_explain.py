@@ -212,6 +212,13 @@ FAULTS = {
         ),
         "no-virtual-address",
     ),
+    "a service that the caller's token cannot read": Fault(
+        both(
+            lambda w: w.change(CLIENT, proxy={"mode": "transparent", "upstreams": None}),
+            lambda w: w.reported.update({CLIENT: {"lacks_route": True}}),
+        ),
+        "no-route",
+    ),
     "a port that nobody has": Fault(
         upstreams(upstream(destination_port="metrics")), "port-unknown", text="metrics of db, which has no named ports"
     ),
@@ -869,6 +876,7 @@ def test_calls_that_bypass_the_mesh_are_reported() -> None:
     (text,) = said()
     assert "in plain text" in text and "10.0.0." in text
     assert not said(lambda w: w.change(DB, proxy={"mode": "transparent"}))
+    assert not said(lambda w: w.write(Kind="workload-policy", Name="p", Egress={"Hosts": ["./other"]}))
     assert not said(lambda w: w.write(Kind="mesh", Name="mesh", TransparentProxy={"MeshDestinationsOnly": True}))
 
 
