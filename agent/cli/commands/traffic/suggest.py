@@ -87,7 +87,7 @@ def suggest_sidecars(flags: Flags) -> int:
         print("".join(files.values()), end="")
     summary = _UNSEEN if files else "Nothing to suggest: no transparent proxy can be narrowed by the calls of {}."
     print_notes([summary.format(observed.period), *notes, *observed.describe_gaps()])
-    return 0
+    return 1 if service and not files else 0
 
 
 def _write(flags: Flags, texts: Mapping[str, str]) -> None:

@@ -62,8 +62,9 @@ def test_a_suggested_sidecar_keeps_only_the_observed_calls(
     mesh: Mesh, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def suggest(*words: str) -> tuple[str, str]:
-        assert run(["connect", "suggest-sidecars", *words]) == 0
-        return capsys.readouterr()
+        code, output = run(["connect", "suggest-sidecars", *words]), capsys.readouterr()
+        assert code == (not output.out and any(not word.startswith("-") for word in words))
+        return output
 
     def calls_work() -> bool:
         return (call(mesh, "old"), call(mesh, "data/db")) == ("api-v2", "data/db")
