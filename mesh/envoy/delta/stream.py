@@ -125,6 +125,10 @@ class DeltaStream:
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and state.version(listener.name) == listener.version
 
+    def has_route_table(self, name: str) -> bool:
+        """Return whether Envoy has, or was sent, any version of a route table."""
+        return self._subscriptions[ROUTES].version(name) is not None
+
     def rejects_listener(self, name: str) -> bool:
         """Return whether a listener may have caused the last rejection, which usually names it."""
         state = self._subscriptions[LISTENER]

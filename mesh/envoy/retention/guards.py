@@ -35,6 +35,12 @@ def list_http_guards(encoded: bytes) -> tuple[tuple[str, str], ...]:
     return tuple((table, item.name) for table, item in _list_http_filters(chain) if is_guard(item))
 
 
+@functools.lru_cache(4096)
+def find_route_table(encoded: bytes) -> str:
+    """Return the name of the route table that a chain waits for, or ""."""
+    return next((table for table, _ in _list_http_filters(listener_components_pb2.FilterChain.FromString(encoded))), "")
+
+
 def disable_removed_guards(target: Resources, retired: Iterable[RetiredChain], owner: str) -> dict[str, Resource]:
     """Return route tables that switch off those guards of a proxy's retired chains that no current chain has.
 

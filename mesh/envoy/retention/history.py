@@ -5,6 +5,7 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -13,7 +14,7 @@ from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
 from mesh.envoy.retention.admissions import ListenerLayout
 from mesh.envoy.retention.chains import handover_resource
-from mesh.envoy.retention.guards import disable_removed_guards
+from mesh.envoy.retention.guards import disable_removed_guards, find_route_table
 from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state
 from mesh.envoy.retention.transitions import Transition, change_listener, list_chains, move_listener
 from mesh.traffic.observations import REPORT_INTERVAL
@@ -32,6 +33,8 @@ class _Usage:
 
     lifetime: float
     """For how long it was current."""
+    route_table: str
+    """That of a chain for HTTP which Envoy has got on this stream."""
     unused_for: float = 0.0
     is_open: bool = False
     deadline: float = math.inf
@@ -40,10 +43,10 @@ class _Usage:
 class _Listener:
     """The history of one listener."""
 
-    __slots__ = ("accepted", "added_at", "resource", "state", "transition", "usage")
+    __slots__ = ("accepted", "added_at", "is_restored", "resource", "state", "transition", "usage")
 
-    def __init__(self, state: ListenerState) -> None:
-        self.state = state
+    def __init__(self, state: ListenerState, is_restored: bool = False) -> None:
+        self.state, self.is_restored = state, is_restored
         self.accepted: ListenerState | None = None
         """The last state that Envoy is known to have accepted."""
         self.transition: Transition | None = None
@@ -57,14 +60,16 @@ class _Listener:
 
     def set_state(self, state: ListenerState, now: float) -> None:
         """Replace the state."""
-        self.usage = {
-            chain.name: self.usage.get(chain.name) or _Usage(now - self.added_at.get(chain.name, -math.inf))
-            for chain in state.retired
-        }
+        self.usage = {x.name: self.usage.get(x.name) or self._begin_usage(x, now) for x in state.retired}
         for chain in state.retired:
             usage = self.usage[chain.name]
             usage.deadline = min(usage.deadline, now + LONG_DRAIN) if chain.is_temporary else math.inf
         self.state, self.resource = state, None
+
+    def _begin_usage(self, chain: RetiredChain, now: float) -> _Usage:
+        is_from_this_stream = chain.name in self.added_at or not self.is_restored
+        table = find_route_table(chain.encoded) if is_from_this_stream and chain.admission.is_http else ""
+        return _Usage(now - self.added_at.get(chain.name, -math.inf), table)
 
     def apply(self, transition: Transition, now: float) -> None:
         """Replace the state by that of a transition."""
@@ -79,12 +84,16 @@ class _Listener:
         usage = self.usage[chain.name]
         return usage.unused_for >= UNUSED_AFTER or now >= usage.deadline
 
-    def prune(self, now: float, is_rejected: bool) -> None:
-        """Remove the retired chains that are unused, too old or too many, or that Envoy may be rejecting."""
+    def prune(self, now: float, is_rejected: bool, gets_table: Callable[[str], bool]) -> None:
+        """Remove the retired chains that are unused, too old or too many, or that Envoy may be rejecting.
+
+        One whose route table Envoy never gets has had no connection, and the whole listener would wait for that table.
+        """
         state, usage = self.state, self.usage
         if not state.retired:
             return
         kept = [chain for chain in state.retired if not self.has_expired(chain, now)]
+        kept = [chain for chain in kept if not (table := usage[chain.name].route_table) or gets_table(table)]
         if is_rejected:
             valid = dict(list_chains(self.accepted)) if self.accepted is not None else {}
             kept = [chain for chain in kept if chain.name in valid]
@@ -130,7 +139,7 @@ class ChainHistory:
         """Continue to restore the listeners; returns whether that is complete."""
         for name, version, state in self._unread:
             if state is not None:
-                listener = self._listeners[name] = _Listener(state)
+                listener = self._listeners[name] = _Listener(state, is_restored=True)
                 listener.set_state(state, now)
                 listener.accepted = state
                 self._epochs[name] = max((epoch for _, epoch in state.epochs), default=0)
@@ -186,7 +195,7 @@ class ChainHistory:
             if name in layouts:
                 self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
             listener = self._listeners[name]
-            listener.prune(now, self._delta.rejects_listener(name))
+            listener.prune(now, self._delta.rejects_listener(name), partial(self._gets_table, target))
             is_new = listener.resource is None
             listener.resource = room.encode(name, listener.state, listener.resource)
             if is_new and must_pause():
@@ -201,6 +210,9 @@ class ChainHistory:
         if self._listeners.keys() == layouts.keys() and not any(retired.values()):
             self._plain = target[LISTENER], listeners
         return {**target, LISTENER: listeners, FILTER: filters, ROUTES: tables}
+
+    def _gets_table(self, target: Resources, name: str) -> bool:
+        return name in target[ROUTES] or self._delta.has_route_table(name)
 
     def _handle_change(self, name: str, layout: ListenerLayout, body: bytes, now: float) -> None:
         listener = self._listeners.get(name)

@@ -30,6 +30,7 @@ class Envoy(World):
     """The proxy of `web`, and what it has received."""
 
     version, is_shared, now, problem, pod = "", False, 0.0, None, None
+    requests_routes = True
 
     def __init__(self):
         super().__init__()
@@ -63,6 +64,9 @@ class Envoy(World):
                 if response.kind == LISTENER and self.problem is None:
                     self.listeners |= {item.name: item for item in response.resources}
                     self.listeners = {key: item for key, item in self.listeners.items() if key not in response.removed}
+                    if self.requests_routes:
+                        missing = itertools.filterfalse(self.delta.has_route_table, self.target[ROUTES])
+                        self.delta.receive(Request(ROUTES, tuple(missing)))
 
     async def allow(self, *names):
         await self.update(
@@ -132,6 +136,23 @@ async def test_taking_a_right_away_closes_inbound_connections_each_time(protocol
             envoy.reconnect()
         await envoy.allow("shop")
         assert before.isdisjoint(envoy.chains()) and outbound == envoy.chains("db")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("reconnects", [False, True])
+@pytest.mark.parametrize("requests_routes", [False, True])
+async def test_a_chain_whose_routes_never_arrived_is_not_retired(requests_routes, reconnects, is_shared):
+    envoy = await start(is_shared=is_shared, requests_routes=requests_routes)
+    before = envoy.chains()
+    if reconnects:
+        envoy.reconnect()
+    await envoy.update(Kind="service-defaults", Name="db", Protocol="http")
+    (chain,) = envoy.chains() - before
+    await envoy.update(Kind="service-defaults", Name="db", Protocol="tcp")
+    assert (chain in envoy.chains()) == requests_routes
+    envoy.reconnect()
+    await envoy.update()
+    assert (chain in envoy.chains()) == requests_routes
 
 
 async def test_a_tcp_connection_from_before_a_grant_outlives_its_withdrawal():
