@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from agent.proxies import snapshots as module
+from agent.proxies.reports import _lacks_route
 from agent.proxies.translator import Translator
 from mesh.envoy.resource import ENDPOINTS, FILTER, LISTENER, ORDER, changed_names, flatten
 from mesh.snapshot.calls import transparent
@@ -207,3 +208,10 @@ async def test_services_that_are_created_together_cost_one_outline_and_delay_no_
     composer._notify_held()
     await until_async(lambda: agent.addresses("b", "z"))
     assert len(outlines) == 1
+
+
+async def test_a_redirect_to_a_hidden_service_is_no_route_to_it(agent) -> None:
+    await agent.write(Kind="service-resolver", Name="web", Redirect={"Service": "vault"})
+    await agent.start("d", HIDE)
+    await until_async(lambda: all(handle.snapshot for handle in agent.handles.values()))
+    assert [_lacks_route(agent.handles[name].snapshot, "vault") for name in "ad"] == [False, True]
