@@ -18,6 +18,7 @@ were seen to call, and all external hosts; Envoy then needs no memory for the ot
 
 Once a document is applied, a call to a service that it lacks leaves the proxy without mutual TLS and routes, or is
 refused. A service gets no document if one of its proxies does not report, or if no call from or to it was observed.
+The exit code is 1 if the named SERVICE gets none.
 
     $ lictor connect suggest-sidecars web | lictor config write -
     $ lictor connect suggest-sidecars -namespace='*' -output-dir=sidecars
