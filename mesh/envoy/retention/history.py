@@ -34,7 +34,7 @@ class _Usage:
     lifetime: float
     """For how long it was current."""
     route_table: str
-    """That of a chain for HTTP which Envoy has got on this stream."""
+    """Empty for TCP, and for a chain from before a reconnect, whose table Envoy may have without reporting it."""
     unused_for: float = 0.0
     is_open: bool = False
     deadline: float = math.inf
