@@ -452,7 +452,7 @@ class LocalState:
         """Compare with the catalog once and repair the differences. Raises RpcError."""
         for prepare in self.before_full_sync:
             await prepare()
-        self._changes = PendingChanges()
+        self._changes, self._needs_full_sync = PendingChanges(), False
         rows = await self._catalog.read(self.node, self._tokens.agent)
         self._has_compared_namespaces = rows.has_namespaces
         self.services.update(adopt_catalog_tags(self.services, rows.services, self._recently_registered))
@@ -478,7 +478,6 @@ class LocalState:
         await self._register_all(attempt, services, diff.register_checks, diff.node)
         attempt.forget_untried()
         attempt.finish()
-        self._needs_full_sync = False
 
     async def _deregister_all(
         self, attempt: SyncAttempt, services: Collection[ScopedID], checks: Collection[ScopedID]

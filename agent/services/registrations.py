@@ -46,6 +46,7 @@ log = logging.getLogger("lictor.agent")
 MAX_INITIAL_HOLD = 3.0
 """Seconds for which the first sync after a start waits for the results of restored checks."""
 HOLD_REASON = "the first results of its checks"
+DELETION_REASON = "the deletion of its namespace"
 REAP_INTERVAL = 30.0
 PAUSED_OUTPUT = "Paused while the service sleeps"
 
@@ -193,17 +194,22 @@ class Registrations:
         """Remove what was registered through the API in a deleted namespace. Raises StorageError."""
         local, dropped = self.local, list[ScopedID]()
 
+        def list_services() -> list[ScopedID]:
+            return [key for key in local.services.keys() - local.services_from_files if key.namespace == namespace]
+
         def plan() -> Change:
             change = Change()
-            dropped[:] = [
-                key for key in local.services.keys() - local.services_from_files if key.namespace == namespace
-            ]
+            dropped[:] = list_services()
             self._remove_services(change, dropped)
             checks = (local.checks.keys() - local.checks_from_files).difference(change.removed_checks)
             change.removed_checks += [key for key in checks if key.namespace == namespace]
             return change
 
+        for service_id in list_services():  # A successor may exist before their files are removed.
+            local.hold(service_id, DELETION_REASON)
         await self.commit(plan)
+        for service_id in local.services_from_files:  # A reload may have taken one over.
+            local.release(service_id, DELETION_REASON)
         for service_id in sorted(dropped):
             log.warning("Deregistered a service, as its namespace was deleted: service=%s", service_id)
 

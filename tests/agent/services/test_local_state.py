@@ -229,3 +229,14 @@ async def test_a_caller_can_wait_until_its_change_is_synced(monkeypatch: pytest.
     async with asyncio.timeout(60):
         await waiting
         await local.wait_for_sync()
+
+
+async def test_a_comparison_that_is_requested_during_another_is_not_lost() -> None:
+    catalog = Catalog()
+    local = an_agent(catalog)
+    local.on_catalog_read.append(lambda _: catalog.read == 1 and local.request_full_sync())
+    local.start()
+    await local.synced.wait()
+    await local.wait_for_sync()
+    await local.stop()
+    assert catalog.read == 2
