@@ -107,6 +107,8 @@ class AppliedIndex(Wire, frozen=True):
     """Arguments and reply of `Status.AppliedIndex`: the last entry of the log that the sender has applied."""
 
     index: int = 0
+    is_confirmed: bool = False
+    """Whether a quorum is to confirm the leader first, and has done so. Leaders before 0.8 ignore it."""
 
 
 class LoadRequest(Wire, frozen=True):

@@ -42,6 +42,11 @@ class SharedReadBarrier:
             self._task = self._tasks.run("the read barrier", self._run_rounds())
         return waiter
 
+    def resolve(self, passed: asyncio.Future[bool]) -> asyncio.Future[bool]:
+        """Like `wait`, but set the result of a future; returns that future."""
+        self.wait(lambda is_confirmed: None if passed.done() else passed.set_result(is_confirmed))
+        return passed
+
     async def _run_rounds(self) -> None:
         try:
             while self._waiters:

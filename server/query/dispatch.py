@@ -35,7 +35,7 @@ from server.query.context import Context
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
-from server.query.routing import AT_FOLLOWER, FORWARD, ReadRoute, route_read
+from server.query.routing import AT_FOLLOWER, CONFIRMED, FORWARD, ReadRoute, route_read
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
@@ -158,8 +158,9 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
                 and (survivors := context.survivors())
             ):
                 return await _forward_stale_read(context, method, args, survivors, passed)
-        if route is AT_FOLLOWER:
-            return await context.reader.follower.run(
+        if route is AT_FOLLOWER or route is CONFIRMED:
+            follower = context.reader.follower
+            return await (follower.run if route is AT_FOLLOWER else follower.run_consistent)(
                 method, args, finish, functools.partial(_run_on_leader, context, method, passed=passed, finish=finish)
             )
         if route is not FORWARD:

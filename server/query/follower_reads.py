@@ -6,14 +6,17 @@ once for all reads that are ready, so that the reply lies between two states of 
 - It is no older than what the leader had applied after the request arrived.
 - It is no newer than what the leader has applied when it is sent: the client's next read may be answered there.
 
-Whenever that cannot be shown, the leader answers.
+Whenever that cannot be shown, the leader answers. The consistent reads of proxies work alike, but a quorum confirms the
+leader for the comparison.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Generic
 
 import msgspec
@@ -43,6 +46,7 @@ class FollowerReads:
         self.cache = cache
         self._context = cache.context
         self.barrier = SharedReadBarrier(self._catch_up, cache.tasks)
+        self._quorum_barrier = SharedReadBarrier(partial(self._catch_up, needs_quorum=True), cache.tasks)
         self._leader_index = 0
         """What the leader had applied in the last round."""
         self._can_ask = False
@@ -71,34 +75,32 @@ class FollowerReads:
 
     # Comparing with the leader
 
-    async def _catch_up(self) -> bool:
+    async def _catch_up(self, needs_quorum: bool = False) -> bool:
         """Wait until the leader has applied all that this server has now, and this server all that the leader has."""
         context = self._context
         raft, leader = context.raft, context.raft.leader
         if can_serve_reads(context):
             self._leader_index = raft.applied_index
-            return True
+            return not needs_quorum
         try:
             if leader is None:
                 raise ConnectionError
             async with asyncio.timeout(MAX_LAG):
-                ours = AppliedIndex(index=raft.applied_index)
+                ours = AppliedIndex(index=raft.applied_index, is_confirmed=needs_quorum)
                 theirs = await context.forward("Status.AppliedIndex", ours, leader.address)
                 await raft.wait_until_applied(theirs.index)
         except (RpcError, RaftError, ConnectionError, TimeoutError):
             self._can_ask, self._recheck_at = False, time.monotonic() + RECHECK
             return False
         self._leader_index = theirs.index
-        return True
+        return theirs.is_confirmed or not needs_quorum
 
     async def pass_barrier(self) -> bool:
         """Wait for a comparison with the leader that begins from now on; return whether it succeeded."""
-        passed: asyncio.Future[bool] = asyncio.Future()
-        self._compare(passed)
-        return await passed
+        return await self.barrier.resolve(asyncio.Future())
 
     def _compare(self, passed: asyncio.Future[bool]) -> None:
-        self.barrier.wait(lambda is_confirmed: None if passed.done() else passed.set_result(is_confirmed))
+        self.barrier.resolve(passed)
 
     # Waiting
 
@@ -142,7 +144,7 @@ class FollowerReads:
             is_confirmed = await self.pass_barrier()
         else:
             passed: asyncio.Future[bool] = asyncio.Future()
-            waiter = self.hold(current, index, args.max_query_time, lambda: self._compare(passed))
+            waiter = self.hold(current, index, args.max_query_time, partial(self._compare, passed))
             del current  # Otherwise each waiting read might hold all rows.
             try:
                 is_confirmed = await passed
@@ -155,6 +157,20 @@ class FollowerReads:
             if not self.is_ahead or await self.pass_barrier():
                 return reply
         return await ask_leader(msgspec.structs.replace(args, min_query_index=0))
+
+    async def run_consistent(
+        self, method: str, args: Query, finish: Finish | None, ask_leader: Callable[[Query], Awaitable[Any]]
+    ) -> Any:
+        """Like `run`, for a consistent read that does not block."""
+        if await self._quorum_barrier.resolve(asyncio.Future()):
+            await checkpoint()
+            QUERIES.add()
+            with contextlib.suppress(RpcError):  # A refusal, too, must not be ahead of the leader.
+                await self._context.acl.prepare(args.token)
+                reply = await self.cache.make_reply(method, args, None, finish, as_leader=True)
+                if not self.is_ahead or await self.pass_barrier():
+                    return reply
+        return await ask_leader(args)
 
 
 class _DirectRead(Generic[T]):

@@ -13,6 +13,14 @@ MAX_LAG = 3.0
 """Seconds by which a follower may be behind before it leaves blocking reads to the leader."""
 FOLLOWER_SERVICES = ("Catalog.", "Health.", "KVS.")
 """Endpoints whose reads need no leader-only state and have no follow-up."""
+PROXY_METHODS = frozenset(
+    (
+        *("ConfigEntry.Get", "ConfigEntry.List", "ConfigEntry.ResolveServiceConfig", "ConnectCA.Roots"),
+        *("DiscoveryChain.Get", "Intention.Match", "Internal.IntentionUpstreams"),
+        "Internal.IntentionUpstreamsDestination",
+    )
+)
+"""The same for the consistent reads with which each of thousands of proxies begins."""
 
 
 class ReadRoute(enum.Enum):
@@ -26,11 +34,13 @@ class ReadRoute(enum.Enum):
     """From its own state, which may be behind; the reply reports its age."""
     AT_FOLLOWER = enum.auto()
     """A blocking read waits on its own state, which is compared with the leader's before the reply."""
+    CONFIRMED = enum.auto()
+    """From its own state, once that is as new as that of a leader which a quorum has confirmed."""
     FORWARD = enum.auto()
     """At the leader."""
 
 
-HERE, AFTER_BARRIER, STALE, AT_FOLLOWER, FORWARD = ReadRoute  # A global is faster than an attribute of an enum.
+HERE, AFTER_BARRIER, STALE, AT_FOLLOWER, CONFIRMED, FORWARD = ReadRoute  # Globals are faster than attributes.
 
 
 class FollowerStatus(Protocol):
@@ -57,7 +67,10 @@ def route_read(
     this one for the leader. `max_stale`: the age in seconds that a stale read accepts.
     """
     if args.require_consistent:
-        return AFTER_BARRIER if is_leading else FORWARD
+        if is_leading:
+            return AFTER_BARRIER
+        is_local = method in PROXY_METHODS and not (args.min_query_index or is_forwarded)
+        return CONFIRMED if is_local and follower.can_compare(MAX_LAG) else FORWARD
     if is_leading:
         return HERE
     if args.allow_stale:  # Even without a leader: stale reads still work after the quorum is lost.

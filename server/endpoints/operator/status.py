@@ -59,9 +59,11 @@ async def raft_stats(context: Context, args: Empty) -> RaftStats:
 @local("Status.AppliedIndex")
 async def applied_index(context: Context, args: AppliedIndex) -> AppliedIndex:
     """Return the leader's applied index, which is at least the follower's. Raises RpcError."""
-    if args.index > context.raft.applied_index:
+    is_confirmed = False
+    if args.is_confirmed or args.index > context.raft.applied_index:
         with contextlib.suppress(RaftError):
             await confirm_leadership(context)
+            is_confirmed = True
     if not can_serve_reads(context) or args.index > context.raft.applied_index:
         raise NoLeader()
-    return AppliedIndex(index=context.raft.applied_index)
+    return AppliedIndex(index=context.raft.applied_index, is_confirmed=is_confirmed)
