@@ -5,6 +5,7 @@
     fairness        spreads short jobs that are due together over several iterations
     backoff         the delays between retries
     change_counter  lets tasks wait for a newer version of something
+    timeouts        thousands of timeouts of one length, with a single timer
     task_group      thousands of tasks that begin and end together
     watchdog        reports code that blocks the loop
     memory          garbage collection, and the release of large lists

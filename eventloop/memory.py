@@ -16,6 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, compress, starmap
+from types import MethodType
 from typing import Any, Final
 
 THRESHOLDS: Final = (3000, 2, 2)
@@ -109,11 +110,12 @@ async def drop_tracebacks_periodically() -> None:
 
 def weakly(method: Callable[..., object]) -> Callable[..., None]:
     """Return a callback that calls a bound method while its object exists, so that the object may hold the caller."""
-    reference = weakref.WeakMethod(method)
+    assert isinstance(method, MethodType)
+    reference, function = weakref.ref(method.__self__), method.__func__
 
     def call(*arguments: object) -> None:
-        if (bound := reference()) is not None:
-            bound(*arguments)
+        if (owner := reference()) is not None:
+            function(owner, *arguments)
 
     return call
 

@@ -5,6 +5,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 
+from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter, TappedRequest
 from model.structs.catalog import ServiceRef
 
@@ -76,6 +77,10 @@ class Taps:
     def filters_of(self, *services: ServiceRef) -> tuple[TapFilter, ...]:
         """Return the distinct filters of the taps of some services."""
         return tuple(dict.fromkeys(tap.request_filter for tap in self._open if tap.service in services))
+
+    def filters_of_proxy(self, snapshot: Snapshot) -> tuple[TapFilter, ...]:
+        """Return those of all services of a proxy."""
+        return self.filters_of(*snapshot.service_refs) if self._open else ()
 
     def publish(self, service: ServiceRef, requests: list[TappedRequest]) -> None:
         """Pass requests to a service's taps."""

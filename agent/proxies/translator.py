@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.agent.envoy")
 
 
-class _TranslationInput(NamedTuple):
+class _TranslationInput(msgspec.Struct, frozen=True):
     """The input of a translation."""
 
     snapshot: Snapshot
@@ -52,7 +52,7 @@ class _Single(NamedTuple):
     problems: tuple[str, ...]
 
 
-class Translation(NamedTuple):
+class Translation(msgspec.Struct, frozen=True):
     """The resources of one proxy, and their input; `own` is set if the Envoy represents several proxies."""
 
     source: _TranslationInput
@@ -106,7 +106,7 @@ class Translator:
         previous = self._translations.get(proxy_id)
         if previous is not None and previous.source.is_same(source):
             return previous
-        translation = self._take_thread_result(proxy_id, source)
+        translation = self._take_thread_result(proxy_id, source) if self._prepared or self._threads else None
         if translation is None:
             if proxy_id in self._threads:
                 return None
@@ -163,12 +163,12 @@ class Translator:
         return translation if translation.source.is_same(source) else None
 
     def _translate_now(self, proxy_id: str, source: _TranslationInput, previous: Translation | None) -> Translation:
-        problems = list[str]()
+        problems: list[str] = []
         holds_keys = self._hosted is not None or source.snapshot.kind in KEY_HOLDING_KINDS
         # A Pod's connections start in its own network namespace, which cannot reach the node proxy's loopback.
         admin = self._admin if holds_keys and source.network is None else None
         snapshot = self._select_parts(source, problems.append)
-        if previous is not None and previous.source[1:] != source[1:]:
+        if previous is not None and (previous.source.taps, previous.source.network) != (source.taps, source.network):
             previous = None
         single = self._translate_single(snapshot.own_part(), source.taps, admin, previous and previous.single)
         resources, combined = single.resources, None

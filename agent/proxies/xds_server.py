@@ -14,7 +14,7 @@ import time
 import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -31,11 +31,12 @@ from eventloop import fairness
 from eventloop.fairness import checkpoint, defer
 from eventloop.memory import weakly
 from eventloop.tasks import Tasks
+from eventloop.timeouts import Timeouts
 from mesh import naming
 from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta.messages import Request
-from mesh.envoy.delta.stream import DeltaStream
+from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
 from mesh.envoy.resource import LISTENER, ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
@@ -108,6 +109,7 @@ class XdsServer:
         self.tokens = tokens
         self.streams: set[DeltaXdsStream] = set()
         self._due = deque[DeltaXdsStream]()
+        self.ack_timeouts = Timeouts(ACK_TIMEOUT, DeltaXdsStream.on_ack_timeout)
         self.taps = Taps(self._update_taps)
         self.remote_streams: set[DeltaXdsStream] = set()
         """Streams of proxies that run on other nodes, and can be configured by any server."""
@@ -305,9 +307,9 @@ class DeltaXdsStream:
     def on_close(self) -> None:
         """Release the stream's resources."""
         self._tasks.cancel()
-        for timer in (self._ack_timer, self._retry_timer):
-            if timer is not None:
-                timer.cancel()
+        self._stop_awaiting_ack()
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
         for close in reversed(self._close_callbacks):
             close()
         self._close_callbacks.clear()
@@ -452,7 +454,12 @@ class DeltaXdsStream:
             self.problems = problems
         if not self._delta.is_settled:
             self._xds_server.schedule(self)
-        elif self._ack_timer is not None:
+        else:
+            self._stop_awaiting_ack()
+
+    def _stop_awaiting_ack(self) -> None:
+        self._xds_server.ack_timeouts.cancel(self)
+        if self._ack_timer is not None:
             self._ack_timer.cancel()
             self._ack_timer = None
 
@@ -474,11 +481,9 @@ class DeltaXdsStream:
             return
         except Exception:
             log.exception("cannot create the resources of a proxy: proxy=%s", self._label)
-        if self._ack_timer is not None:
-            self._ack_timer.cancel()
-            self._ack_timer = None
+        self._stop_awaiting_ack()
         if self._delta.is_waiting:
-            self._ack_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._on_ack_timeout)
+            self._xds_server.ack_timeouts.start(self)
         if self._delta.has_rejections and self._retry_timer is None:  # Even under constant updates.
             self._retry_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._retry)
 
@@ -494,7 +499,7 @@ class DeltaXdsStream:
             resources = self._translate_snapshots(snapshots, source)
             if resources is None:
                 return False
-            is_undecided = _match_owners(frozenset(map(naming.owner_name, source.undecided)))
+            is_undecided = _match_owners(undecided) if (undecided := source.undecided) else is_never_undecided
             now = time.monotonic()
             resources = self.history.extend(resources, is_undecided, now, lambda: time.monotonic() > now + TIME_SLICE)
             if resources is None:
@@ -517,15 +522,13 @@ class DeltaXdsStream:
             if not snapshots:
                 return _NO_RESOURCES
             ((label, single),) = snapshots.items()
-            translated = self._translator.translate(
-                label, single, self._xds_server.taps.filters_of(*single.service_refs)
-            )
+            translated = self._translator.translate(label, single, self._xds_server.taps.filters_of_proxy(single))
             return translated.resources if translated is not None else None
         if self._hosted is None:
             self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
         networks, end = source.networks, time.thread_time() + TIME_SLICE
         for label, snapshot in snapshots.items():
-            taps = self._xds_server.taps.filters_of(*snapshot.service_refs)
+            taps = self._xds_server.taps.filters_of_proxy(snapshot)
             translated = self._translator.translate(label, snapshot, taps, networks.get(label))
             if translated is None:
                 return None
@@ -540,13 +543,12 @@ class DeltaXdsStream:
         """Build resources in a thread, before the event loop needs them."""
         self._translator.prepare(self._label, snapshot)
 
-    def _on_ack_timeout(self) -> None:
+    def on_ack_timeout(self) -> None:
         """Wait until Envoy has read everything: hundreds of new clusters may still keep it busy."""
-        self._ack_timer = None
         self._call.call_when_read(self._await_final_ack)
 
     def _await_final_ack(self) -> None:
-        if self._ack_timer is None:  # Otherwise more was sent in the meantime.
+        if self._ack_timer is None and self not in self._xds_server.ack_timeouts:  # Otherwise more was sent since.
             self._ack_timer = asyncio.get_running_loop().call_later(FINAL_ACK_TIMEOUT, self._on_final_timeout)
 
     def _on_final_timeout(self) -> None:
@@ -652,10 +654,10 @@ class DeltaXdsStream:
         self._call.finish(code, error.text)
 
 
-@lru_cache(1)  # Each stream keeps the result, and nearly all have no such owners.
-def _match_owners(owners: frozenset[str]) -> Callable[[str], bool]:
-    """Return a function that tells whether the resource with a name may belong to one of the owners."""
-    return lambda name: bool(owners) and (naming.owner_of(name) in owners or naming.is_module_filter(name))
+def _match_owners(proxies: Collection[str]) -> Callable[[str], bool]:
+    """Return a function that tells whether the resource with a name may belong to one of some proxies."""
+    owners = frozenset(map(naming.owner_name, proxies))
+    return lambda name: naming.owner_of(name) in owners or naming.is_module_filter(name)
 
 
 def strip_port(client: str) -> str:

@@ -1,6 +1,6 @@
 """An encoded resource, and the kinds of resources in the order in which Envoy needs changes."""
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Collection, Iterator, Mapping, Set
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -108,6 +108,13 @@ def flatten(resources: Mapping[str, Resource]) -> Mapping[str, Resource]:
     return {**resources.shared, **resources.own} if type(resources) is Layers else resources
 
 
+def select(resources: Mapping[str, Resource], names: Collection[str]) -> tuple[Resource, ...]:
+    """Return the resources with some names, which all exist."""
+    if type(resources) is Layers:
+        return tuple(map(resources.own.get, names, map(resources.shared.get, names)))  # type: ignore[arg-type]
+    return tuple(map(resources.__getitem__, names))
+
+
 def with_resources(resources: Mapping[str, Resource], more: Mapping[str, Resource]) -> Mapping[str, Resource]:
     """Return resources with some that are added or replaced, without copying the shared ones."""
     if not more:
@@ -121,7 +128,7 @@ def changed_names(old: Mapping[str, Resource], new: Mapping[str, Resource]) -> S
         return frozenset()
     if type(old) is not Layers or type(new) is not Layers:
         return _compare(flatten(old), flatten(new))
-    own = frozenset[str]() if old.own is new.own else _compare(old.own, new.own)
+    own: Set[str] = frozenset() if old.own is new.own else _compare(old.own, new.own)
     if old.shared is new.shared:
         return own
     if (shared := new.shared.changes.get(old.shared.serial)) is None:

@@ -5,6 +5,7 @@ from itertools import chain
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from mesh.envoy.bootstrap.config import Address
@@ -13,12 +14,13 @@ from mesh.envoy.extensions.apply import select_for_calls
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ROUTES, SECRET, Layers, Resources, SharedResources
 from mesh.envoy.tls import SYSTEM_ROOTS
 from mesh.envoy.translate import list_pod_tables, translate_endpoints, translate_snapshot
-from mesh.snapshot.calls.shared_parts import Outline, TransparentSnapshot
+from mesh.requests import Part
+from mesh.snapshot.calls.shared_parts import Outline, TransparentSnapshot, intern
 from mesh.snapshot.parts import Endpoint, Extension, Leaf, Snapshot, Telemetry, TrustBundle
 from model.budget import charge
 
 
-class Form(NamedTuple):
+class Form(Part, frozen=True):
     """All that the translation of shared parts depends on besides them; see `translate_snapshot`."""
 
     extensions: tuple[Extension, ...]
@@ -40,7 +42,7 @@ class SharedTranslation(NamedTuple):
     """The problems with the endpoints of each cluster, and under "" all others."""
 
 
-class Combined(NamedTuple):
+class Combined(Struct, frozen=True):
     """All resources of a proxy, and the shared ones among them."""
 
     resources: Resources
@@ -64,21 +66,22 @@ def add_calls(
 
     `earlier` is a result for the same arguments but other shared parts. Its objects stay where nothing has changed.
     """
-    telemetry, own_filters = snapshot.telemetry, own[FILTER]
-    if is_single and telemetry.workload is not None:
-        workload = istio_metrics.workload_filter(telemetry.workload)
-        own_filters = {**own_filters, workload.name: workload}
+    telemetry = snapshot.telemetry
+    workload = telemetry.workload if is_single else None
     if earlier is not None:
         form, resources = earlier.form, dict(earlier.resources)
     else:
-        if is_single and telemetry.workload is not None:
-            telemetry = replace(telemetry, workload=istio_metrics.hide_workload(telemetry.workload))
-        form = Form(select_for_calls(snapshot.extensions), telemetry, envoy_version, admin, counts_traffic, is_single)
-        resources = {}
+        if workload is not None:
+            telemetry = replace(telemetry, workload=istio_metrics.hide_workload(workload))
+        extensions = select_for_calls(snapshot.extensions)
+        form, resources = intern(Form(extensions, telemetry, envoy_version, admin, counts_traffic, is_single)), {}
     shared = _translate_calls(snapshot, form)
     for kind, items in shared.resources.items():
         if earlier is None or items is not earlier.shared.resources[kind]:
-            mine = own_filters if kind == FILTER else own[kind]
+            mine = own[kind]
+            if kind == FILTER and workload is not None:
+                labels = istio_metrics.workload_filter(workload)
+                mine = {**mine, labels.name: labels}
             resources[kind] = Layers(mine, items) if type(items) is SharedResources else {**items, **mine}
     return Combined(resources, shared, form)
 

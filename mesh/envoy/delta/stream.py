@@ -28,10 +28,12 @@ from mesh.envoy.resource import (
     LISTENER,
     ORDER,
     ROUTES,
+    SECRET,
     Resource,
     Resources,
     changed_names,
     flatten,
+    select,
     with_resources,
 )
 from mesh.naming import is_handover_filter
@@ -39,10 +41,13 @@ from mesh.naming import is_handover_filter
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
-_REJECTED, _COMES_FIRST = attrgetter("rejected"), attrgetter("comes_first")
+_UNORDERED_KINDS = frozenset((ENDPOINTS, ROUTES, SECRET))
+"""Kinds whose resources never wait for each other, and are removed only on request."""
+_NAME, _REJECTED, _COMES_FIRST = attrgetter("name"), attrgetter("rejected"), attrgetter("comes_first")
 
 
-def _is_never_undecided(name: str) -> bool:
+def is_never_undecided(name: str) -> bool:
+    """For `DeltaStream.set_target`, if all names are known."""
     return False
 
 
@@ -58,17 +63,17 @@ class DeltaStream:
 
     __slots__ = (
         *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
-        *("_retry_interval", "_subscriptions", "_target"),
+        *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected"),
     )
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
         self._count = 0
         self._target: Resources | None = None
-        self._is_undecided: Callable[[str], bool] = _is_never_undecided
+        self._is_undecided: Callable[[str], bool] = is_never_undecided
         self._subscriptions = {kind: Subscription(kind in _WILDCARD_KINDS) for kind in ORDER}
         """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
-        self._is_idle = False
+        self._is_idle = self._has_ever_rejected = False
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
         self._awaits_routes = False
@@ -112,7 +117,7 @@ class DeltaStream:
     @property
     def has_rejections(self) -> bool:
         """Whether Envoy rejects something: call `retry` every few seconds, whatever else happens."""
-        return any(map(_REJECTED, self._subscriptions.values()))
+        return self._has_ever_rejected and any(map(_REJECTED, self._subscriptions.values()))
 
     @property
     def wants_listeners(self) -> bool:
@@ -134,7 +139,7 @@ class DeltaStream:
         state = self._subscriptions[LISTENER]
         return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
 
-    def set_target(self, target: Resources, undecided: Callable[[str], bool] = _is_never_undecided) -> None:
+    def set_target(self, target: Resources, undecided: Callable[[str], bool] = is_never_undecided) -> None:
         """Set the resources that Envoy is to have from now on.
 
         Names for which `undecided` returns true are not known yet: Envoy keeps its resources with those names.
@@ -192,6 +197,7 @@ class DeltaStream:
             self._awaits_routes = False  # It repeats all its subscriptions before it acknowledges anything.
             if request.problem is not None and not self.has_rejections:
                 self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
+                self._has_ever_rejected = True
             state.handle_ack(request.nonce, request.problem)
             if request.problem is not None and self._target is not None:
                 _drop_obsolete_rejections(state)
@@ -253,6 +259,9 @@ class DeltaStream:
             state.pending = state.pending.difference(kept) or NO_NAMES
         if self._must_wait(kind, state):
             return None
+        if kind in _UNORDERED_KINDS and not (state.pending or state.pending_nonce):
+            resources = select(state.resources, sorted(state.outdated))
+            return self._respond(kind, resources, []) if resources else None
         by_name = flatten(state.resources) if len(state.outdated) + len(state.pending) > 32 else state.resources
         names = set(state.pending)
         if not state.is_wildcard:
@@ -326,7 +335,7 @@ class DeltaStream:
 
     def _respond(self, kind: str, resources: tuple[Resource, ...], removed: list[str]) -> Response:
         self._count += 1
-        names, nonce = tuple([resource.name for resource in resources]), f"{self._prefix}{self._count}"
+        names, nonce = tuple(map(_NAME, resources)), f"{self._prefix}{self._count}"
         self._subscriptions[kind].note_response(nonce, names, removed)
         if kind == CLUSTER:
             # Envoy creates a changed cluster again, which waits for endpoints that it does not always request again.

@@ -169,7 +169,7 @@ class ChainHistory:
 
         Returns None if it has paused between two listeners; the next call continues.
         """
-        if not self._read_versions(now, must_pause):
+        if self._unread and not self._read_versions(now, must_pause):
             return None
         for listener in self._listeners.values():
             if (

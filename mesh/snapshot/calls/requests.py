@@ -9,7 +9,7 @@ from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
-from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls
+from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
 from mesh.snapshot.dependencies import AllowedUpstreams, Dependency, IntentionDestinations, IntentionUpstreams
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
@@ -42,7 +42,7 @@ def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
     allowed = narrow_upstreams(allowed, hosts, namespace if hosts else "")
     wanted = replace(wanted, allowed=allowed, destinations=outside.services)
     while not draft.missing:  # With other fields, the parts would be composed in vain.
-        if (calls := draft.require(wanted)) is None or not calls.summary.questions:
+        if (calls := draft.require(intern(wanted))) is None or not calls.summary.questions:
             return calls
         answers = ((question, _answer(draft, question)) for question in calls.summary.questions)
         wanted = replace(wanted, answers=wanted.answers.union(answers))

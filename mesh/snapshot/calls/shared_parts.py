@@ -4,8 +4,9 @@ Those are most of a snapshot, and the same for most proxies. So a proxy does not
 `SharedCalls`, which has all that they may be made of. See `docs/decisions/shared-calls.md`.
 """
 
-from collections.abc import Mapping
-from typing import Any, Generic, NamedTuple, TypeVar
+import functools
+from collections.abc import Hashable, Mapping
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -16,6 +17,16 @@ from model.structs.catalog import ServiceRef, Upstream
 from model.structs.workload_policy import PolicyEgress
 
 T = TypeVar("T")
+
+
+def intern(value: T) -> T:
+    """Return the same object for equal values of recent calls, which then compare at once."""
+    return cast(T, _find_first(cast(Hashable, value)))
+
+
+@functools.lru_cache(64)
+def _find_first(value: Hashable) -> Hashable:
+    return value
 
 
 class Hashed(Generic[T]):
