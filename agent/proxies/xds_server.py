@@ -292,7 +292,7 @@ class DeltaXdsStream:
     def on_message(self, message: bytes) -> None:
         """Handle a request. Those that arrive before the stream is open are queued."""
         if self._source is not None or self._is_withdrawn:
-            self._handle_request(message)
+            self._handle_request(self._decode(message))
             return
         if len(self._unread) == 100:
             raise CallError(Code.RESOURCE_EXHAUSTED, "too many requests before the first response")
@@ -329,7 +329,8 @@ class DeltaXdsStream:
                     self._note_subject(self._decode(self._unread[0]).node)
                 raise
             await checkpoint()  # The first Envoys have all waited for the same import.
-            node = self._decode(self._unread[0]).node
+            first = self._decode(self._unread[0])
+            node = first.node
             if not node.id:
                 raise CallError(Code.INVALID_ARGUMENT, "node.id: must be the ID of a proxy service")
             namespace = await self._find_namespace(node)
@@ -349,6 +350,8 @@ class DeltaXdsStream:
             self._source = source
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)
+            del self._unread[0]
+            self._handle_request(first)
             self._handle_unread()
             self._open_task = None
         except CallError as error:
@@ -378,7 +381,7 @@ class DeltaXdsStream:
 
     def _handle_unread(self) -> None:
         for message in self._unread:
-            self._handle_request(message)
+            self._handle_request(self._decode(message))
         self._unread.clear()
 
     async def _find_namespace(self, node: Node) -> Stored:
@@ -427,8 +430,7 @@ class DeltaXdsStream:
             raise CallError(Code.INVALID_ARGUMENT, "not a DeltaDiscoveryRequest") from None
         return request
 
-    def _handle_request(self, message: bytes) -> None:
-        discovery = self._decode(message)
+    def _handle_request(self, discovery: DeltaRequest) -> None:
         is_rejection, known = discovery.HasField("error_detail"), discovery.initial_resource_versions
         request = Request(
             discovery.type_url,

@@ -409,9 +409,12 @@ class Connection:
         room = min(state.unsent, self._initial_window + state.credit, self._room)
         if state.queue and room > 0 and call not in self._fed:
             data = _take(state.queue, min(room, FEED_SIZE))
-            for start in range(0, len(data), self._largest):
-                payload = data[start : start + self._largest]
-                self._out += frames.begin_frame(frames.DATA, 0, call, len(payload)), payload
+            size, out = self._largest, self._out
+            header, rest = frames.begin_frame(frames.DATA, 0, call, size), len(data) % size
+            for start in range(0, len(data) - rest, size):
+                out += header, data[start : start + size]
+            if rest:
+                out += frames.begin_frame(frames.DATA, 0, call, rest), data[-rest:]
             state.unsent -= len(data)
             state.credit -= len(data)
             self._room -= len(data)

@@ -83,7 +83,9 @@ class FrameReader:
             body = offset + _HEADER_BYTES
             word, flags, stream = _HEADER.unpack_from(data, offset)
             is_plain_data = not word & 255 and flags <= END_STREAM and 0 < stream <= MAX_WINDOW
-            if is_plain_data and (length := word >> 8) <= min(MAX_FRAME_PAYLOAD, len(data) - body):
+            if is_plain_data and (length := word >> 8) <= MAX_FRAME_PAYLOAD:
+                if body + length > len(data):
+                    break
                 offset = body + length
                 yield Data(stream, data[body:offset], length, bool(flags))
                 continue
@@ -142,7 +144,7 @@ class GracefulGoAwayFilter:
 
 def begin_frame(kind: int, flags: int, stream: int, size: int) -> bytes:
     """Encode the header of a frame whose payload has some size."""
-    return (size << 48 | kind << 40 | flags << 32 | stream).to_bytes(_HEADER_BYTES, "big")
+    return _HEADER.pack(size << 8 | kind, flags, stream)
 
 
 def encode_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:

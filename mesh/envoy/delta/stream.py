@@ -17,7 +17,8 @@ and after some time, since the reason may lie on Envoy's host: a port that is in
 """
 
 from collections.abc import Callable, Collection, Mapping, Set
-from operator import attrgetter
+from itertools import chain, compress
+from operator import attrgetter, not_
 
 from mesh.envoy.delta.messages import Request, Response
 from mesh.envoy.delta.subscription import NO_NAMES, Subscription
@@ -32,7 +33,6 @@ from mesh.envoy.resource import (
     Resource,
     Resources,
     changed_names,
-    flatten,
     select,
     with_resources,
 )
@@ -43,7 +43,7 @@ _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
 _UNORDERED_KINDS = frozenset((ENDPOINTS, ROUTES, SECRET))
 """Kinds whose resources never wait for each other, and are removed only on request."""
-_NAME, _REJECTED, _COMES_FIRST = attrgetter("name"), attrgetter("rejected"), attrgetter("comes_first")
+_NAME, _REJECTED, _COMES_FIRST, _COMES_LAST = map(attrgetter, ("name", "rejected", "comes_first", "comes_last"))
 
 
 def is_never_undecided(name: str) -> bool:
@@ -259,30 +259,36 @@ class DeltaStream:
             state.pending = state.pending.difference(kept) or NO_NAMES
         if self._must_wait(kind, state):
             return None
-        if kind in _UNORDERED_KINDS and not (state.pending or state.pending_nonce):
+        if kind in _UNORDERED_KINDS and not (state.pending or state.pending_nonce):  # Most changes.
             resources = select(state.resources, sorted(state.outdated))
             return self._respond(kind, resources, []) if resources else None
-        by_name = flatten(state.resources) if len(state.outdated) + len(state.pending) > 32 else state.resources
-        names = set(state.pending)
-        if not state.is_wildcard:
-            names.update([name for name, version in state.outdated.items() if version is None])
-        removed = [name for name in names if name not in by_name and not self._is_undecided(name)]
+        missing = state.select_missing(state.pending)
+        removed = [name for name in missing if not self._is_undecided(name)]
+        names = self._list_changes(kind, state) if not state.pending_nonce else []
         if not state.pending_nonce:
-            changed = self._outdated_names(kind)
-            if kind == FILTER and self._subscriptions[LISTENER].pending_nonce:  # See `Resource.comes_first`.
-                changed = changed - state.rejected
-            # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no
-            # endpoints.
-            normal = [name for name in changed if not by_name[name].comes_last]
-            names.update(normal if normal or (changed and self._must_delay_last(kind)) else changed)
             removed += self._list_removals(kind, state, removed)
-        resources = tuple([by_name[name] for name in sorted(names.difference(removed)) if name in by_name])
+        if not state.is_wildcard and len(names) < len(state.outdated):
+            names += {name for name, version in state.outdated.items() if version is None}.difference(names)
+        if state.pending:
+            names += state.pending.difference(names, missing)
+        resources = select(state.resources, sorted(set(names).difference(removed) if removed else names))
         if kind == FILTER and resources:
             together = tuple(resource for resource in resources if not resource.comes_alone)
             resources = together or (max(resources, key=_COMES_FIRST),)
         # Envoy does not start until it gets a response, even an empty one: a gateway may have no listeners yet.
-        is_empty = state.is_wildcard and state.is_known and not (state.was_sent or state.obsolete or by_name)
+        is_empty = state.is_wildcard and state.is_known and not (state.was_sent or state.obsolete or state.resources)
         return self._respond(kind, resources, removed) if resources or removed or is_empty else None
+
+    def _list_changes(self, kind: str, state: Subscription) -> list[str]:
+        """Return the outdated resources whose turn it is."""
+        changed = self._outdated_names(kind)
+        if kind == FILTER and self._subscriptions[LISTENER].pending_nonce:  # See `Resource.comes_first`.
+            changed = changed - state.rejected
+        if kind in _UNORDERED_KINDS:
+            return list(changed)
+        # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no endpoints.
+        normal = list(compress(changed, map(not_, map(_COMES_LAST, select(state.resources, changed)))))
+        return normal if normal or (changed and self._must_delay_last(kind)) else list(changed)
 
     def _must_wait(self, kind: str, state: Subscription) -> bool:
         """Return whether no resource of a kind may be sent now."""
@@ -329,9 +335,10 @@ class DeltaStream:
     def _lacks_endpoints(self, target: Resources) -> bool:
         """Return whether clusters from before a reconnect may lack endpoints: Envoy requests these again."""
         endpoints = self._subscriptions[ENDPOINTS]
-        expected = flatten(target[ENDPOINTS]).keys() & self._subscriptions[CLUSTER].list_present()
-        is_answered = endpoints.is_active and not endpoints.pending_nonce and expected.isdisjoint(endpoints.pending)
-        return bool(expected) and not (is_answered and expected.isdisjoint(endpoints.unrequested))
+        clusters, wanted = self._subscriptions[CLUSTER], target[ENDPOINTS]
+        is_answered = endpoints.is_active and not endpoints.pending_nonce
+        unanswered = chain(endpoints.pending, endpoints.unrequested) if is_answered else wanted
+        return any(name in wanted and clusters.version(name) is not None for name in unanswered)
 
     def _respond(self, kind: str, resources: tuple[Resource, ...], removed: list[str]) -> Response:
         self._count += 1

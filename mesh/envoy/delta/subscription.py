@@ -6,13 +6,14 @@ change costs what has changed.
 
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Set
-from itertools import repeat
+from itertools import compress, filterfalse, repeat
+from operator import attrgetter, ne
 
 from mesh.envoy.resource import NO_RESOURCES, Resource, changed_names, flatten
 
 NO_NAMES: frozenset[str] = frozenset()
 """Shared by all: an empty set takes more memory than the rest of most subscriptions."""
-_NONES = repeat(None)
+_NONES, _VERSION = repeat(None), attrgetter("version")
 _MANY = 32
 """The number of names from which it pays to flatten layers first, and to shrink the dictionaries afterwards."""
 _MAX_EARLIER = 7
@@ -69,11 +70,13 @@ class Subscription:
     def _compare_all(self, requested: Set[str], known: Mapping[str, str]) -> None:
         resources = flatten(self.resources)
         if not self.is_wildcard:
-            self.unrequested = dict.fromkeys(resources.keys() - requested)
-            self._missing = dict.fromkeys(requested - resources.keys())
-        self.obsolete = {name: known[name] for name in known.keys() - resources.keys()}
+            self.unrequested = dict.fromkeys(filterfalse(requested.__contains__, resources))
+            has_others = len(requested) > len(resources) - len(self.unrequested)
+            self._missing = dict.fromkeys(filterfalse(resources.__contains__, requested)) if has_others else {}
+        others = filterfalse(resources.__contains__, known)
+        self.obsolete = {name: known[name] for name in others} if resources else dict(known)
         if known or self.unrequested:
-            different = (name for name, item in resources.items() if known.get(name) != item.version)
+            different = compress(resources, map(ne, map(known.get, resources), map(_VERSION, resources.values())))
             self.outdated = {name: known.get(name) for name in different if name not in self.unrequested}
         else:
             self.outdated = dict.fromkeys(resources)
@@ -147,6 +150,10 @@ class Subscription:
         wanted = set(names) if self.is_active else set()
         resources = flatten(self.resources) if len(wanted) >= _MANY else self.resources
         return {name for name in wanted if name in self._missing or name in resources} - self.unrequested.keys()
+
+    def select_missing(self, requested: Set[str]) -> Set[str]:
+        """Return those of some requested names that the target lacks."""
+        return self._missing.keys() & requested if self._missing else NO_NAMES
 
     def subscribe(self, names: Collection[str]) -> None:
         """Handle a later request by name."""
