@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 
-class Part(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True):
+class Part(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True, gc=False):
     """Base of all parts: a value, equal to others with the same fields. Collections in it are tuples."""
 
 

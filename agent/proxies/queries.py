@@ -11,7 +11,14 @@ from agent.proxies.composer import Token
 from agent.proxies.key_discovery import KeyDiscovery
 from agent.proxies.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
-from mesh.snapshot.dependencies import Dependency, Identity, IntentionUpstreams, KeysAddress, PluginModule
+from mesh.snapshot.dependencies import (
+    AllowedUpstreams,
+    Dependency,
+    Identity,
+    IntentionUpstreams,
+    KeysAddress,
+    PluginModule,
+)
 from model.errors import AccessDenied
 from model.structs.base import Query
 from rpc.caller import Caller
@@ -32,6 +39,13 @@ class Queries:
         self.readers, self.has_namespaces = readers, has_namespaces
         self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
         self.modules = ModuleStore()
+        self._allowed = AllowedUpstreams()
+
+    def share(self, allowed: AllowedUpstreams) -> AllowedUpstreams:
+        """Return the previous list if it is equal, so that thousands of proxies keep and hash only one."""
+        if allowed != self._allowed:
+            self._allowed = allowed
+        return self._allowed
 
     def start(self, dependency: Dependency[Any], token: Token) -> LongPoll[Any]:
         """Return a running long poll."""
@@ -74,6 +88,7 @@ class _DependencyPoll(LongPoll[Any]):
             require_whole(reply)
         result = self._dependency.extract(reply)
         if type(self._dependency) is IntentionUpstreams:
+            result = self._queries.share(result)
             if result.reads_catalog:
                 self._queries.readers.confirm(self._sent_token)
             if self.version and isinstance(self.error, AccessDenied):

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.agent.envoy")
 
 
-class _TranslationInput(msgspec.Struct, frozen=True):
+class _TranslationInput(msgspec.Struct, frozen=True, gc=False):
     """The input of a translation."""
 
     snapshot: Snapshot
@@ -52,7 +52,7 @@ class _Single(NamedTuple):
     problems: tuple[str, ...]
 
 
-class Translation(msgspec.Struct, frozen=True):
+class Translation(msgspec.Struct, frozen=True, gc=False):
     """The resources of one proxy, and their input; `own` is set if the Envoy represents several proxies."""
 
     source: _TranslationInput

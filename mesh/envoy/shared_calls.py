@@ -42,7 +42,7 @@ class SharedTranslation(NamedTuple):
     """The problems with the endpoints of each cluster, and under "" all others."""
 
 
-class Combined(Struct, frozen=True):
+class Combined(Struct, frozen=True, gc=False):
     """All resources of a proxy, and the shared ones among them."""
 
     resources: Resources

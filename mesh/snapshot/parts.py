@@ -491,7 +491,7 @@ class RouteTable(Part, frozen=True):
     providers: tuple[JwtProvider, ...] = ()
 
 
-class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
+class Snapshot(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The whole configuration of one proxy.
 
     `kind` is that of its registration: `connect-proxy`, `ingress-gateway`, `terminating-gateway`, `mesh-gateway` or

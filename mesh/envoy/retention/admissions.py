@@ -58,7 +58,7 @@ class Admission(Part, frozen=True):
     """Whether it leads to another proxy, which decides."""
 
 
-class ListenerLayout(Part, frozen=True, weakref=True):
+class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
     """What is needed to compare a translated listener with its next version."""
 
     settings: str

@@ -43,7 +43,7 @@ class RetiredChain(Part, frozen=True):
     """The names of its route table and of each HTTP filter that is a guard."""
 
 
-class ListenerState(Part, frozen=True, weakref=True):
+class ListenerState(Part, frozen=True, weakref=True, gc=True):
     """A listener as it was translated, and what its Envoy gets beyond that."""
 
     layout: ListenerLayout

@@ -13,6 +13,7 @@ import pytest
 from agent.proxies import pod_proxies as module
 from agent.proxies.pod_proxies import PodProxiesStream, PodSnapshotSource
 from agent.proxies.snapshots import ProxySnapshotHandle
+from eventloop.timeouts import Timeouts
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
 from model.errors import ACLNotFound, NoLeader, RpcError
@@ -164,6 +165,7 @@ async def test_changes_to_many_pods_are_batched(monkeypatch: pytest.MonkeyPatch)
         schedule=served.append,
         streams=set[PodProxiesStream](),
         remote_streams=set[PodProxiesStream](),
+        ack_timeouts=Timeouts(60, served.append),
     )
     call: Any = None
     stream = PodProxiesStream(node, call)
