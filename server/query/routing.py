@@ -16,7 +16,7 @@ FOLLOWER_SERVICES = ("Catalog.", "Health.", "KVS.")
 PROXY_METHODS = frozenset(
     (
         *("ConfigEntry.Get", "ConfigEntry.List", "ConfigEntry.ResolveServiceConfig", "ConnectCA.Roots"),
-        *("DiscoveryChain.Get", "Intention.Match", "Internal.IntentionUpstreams"),
+        *("DiscoveryChain.Get", "Health.ServiceNodes", "Intention.Match", "Internal.IntentionUpstreams"),
         "Internal.IntentionUpstreamsDestination",
     )
 )
