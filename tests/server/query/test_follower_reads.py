@@ -1,4 +1,4 @@
-"""Blocking reads that wait at a follower, through the handlers and through the cache of responses."""
+"""Reads that a follower answers for the leader, through the handlers and through the cache of responses."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,8 +8,12 @@ import pytest
 
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
+from model.structs.catalog import NodeService
 from model.structs.kv import DirEntry
+from model.structs.operator import AppliedIndex
 from server.query import follower_reads, routing
+from server.query.registry import LOCAL
+from server.raft.errors import ProposalTimeout
 from tests.agent.http.transport.world import World
 from tests.server.endpoints.fake import FakeServer
 from tests.support.waiting import until_async
@@ -180,3 +184,40 @@ async def test_only_the_leader_reports_its_applied_index() -> None:
     server.raft.is_leader = False
     with pytest.raises(RpcError, match="No cluster leader"):
         await server.call("Status.AppliedIndex")
+
+
+async def register(pair: Pair) -> None:
+    await pair.leader.call("Catalog.Register", node="n", address="10.0.0.1", service=NodeService(service="web"))
+
+
+async def count_instances(pair: Pair) -> int:
+    reply = await pair.follower.call("Health.ServiceNodes", service_name="web", require_consistent=True)
+    return len(reply.nodes or ())
+
+
+async def test_consistent_reads_of_proxies_share_one_proof_of_leadership_and_see_every_write(pair: Pair) -> None:
+    await register(pair)
+    barriers, reads = pair.leader.raft.barriers, asyncio.gather(*(count_instances(pair) for _ in range(5)))
+    await until_async(lambda: reads.done() or pair.waits == Waits(for_entries=1))
+    pair.replicate()
+    assert await reads == [1] * 5
+    assert pair.forwarded == ["Status.AppliedIndex"] and pair.leader.raft.barriers == barriers + 1
+
+
+async def test_a_deposed_leader_confirms_no_consistent_read(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def read_barrier(timeout: float) -> int:
+        raise ProposalTimeout("leadership to be confirmed")
+
+    monkeypatch.setattr(pair.leader.raft, "read_barrier", read_barrier)
+    with pytest.raises(RpcError, match="No cluster leader"):
+        await count_instances(pair)
+
+
+async def test_a_leader_of_0_7_answers_consistent_reads_itself(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def applied_index(context, args):
+        return AppliedIndex(index=args.index)
+
+    monkeypatch.setitem(LOCAL, "Status.AppliedIndex", applied_index)
+    await register(pair)
+    assert await count_instances(pair) == 1
+    assert pair.forwarded == ["Status.AppliedIndex", "Health.ServiceNodes"]

@@ -11,9 +11,11 @@ from server.query.registry import FOLLOW_UPS
 from server.query.routing import (
     AFTER_BARRIER,
     AT_FOLLOWER,
+    CONFIRMED,
     FOLLOWER_SERVICES,
     FORWARD,
     HERE,
+    PROXY_METHODS,
     STALE,
     ReadRoute,
     route_read,
@@ -59,6 +61,9 @@ READS = {
     "consistent": Read(Query(require_consistent=True)),
     "consistent, blocking": Read(Query(require_consistent=True, min_query_index=7)),
     "consistent, stale": Read(Query(require_consistent=True, allow_stale=True)),
+    "of a proxy": Read(Query(require_consistent=True), "Intention.Match"),
+    "of a proxy, blocking": Read(Query(require_consistent=True, min_query_index=7), "Intention.Match"),
+    "of a proxy, forwarded": Read(Query(require_consistent=True), "Intention.Match", is_forwarded=True),
     "stale": Read(Query(allow_stale=True)),
     "stale, blocking": Read(Query(allow_stale=True, min_query_index=7)),
     "stale, forwarded": Read(Query(allow_stale=True), is_forwarded=True),
@@ -75,6 +80,9 @@ ROUTES = {
     "consistent":              (AFTER_BARRIER, FORWARD,     FORWARD, FORWARD, FORWARD),
     "consistent, blocking":    (AFTER_BARRIER, FORWARD,     FORWARD, FORWARD, FORWARD),
     "consistent, stale":       (AFTER_BARRIER, FORWARD,     FORWARD, FORWARD, FORWARD),
+    "of a proxy":              (AFTER_BARRIER, CONFIRMED,   FORWARD, FORWARD, FORWARD),
+    "of a proxy, blocking":    (AFTER_BARRIER, FORWARD,     FORWARD, FORWARD, FORWARD),
+    "of a proxy, forwarded":   (AFTER_BARRIER, FORWARD,     FORWARD, FORWARD, FORWARD),
     "stale":                   (HERE,          STALE,       STALE,   STALE,   FORWARD),
     "stale, blocking":         (HERE,          STALE,       STALE,   STALE,   FORWARD),
     "stale, forwarded":        (HERE,          STALE,       STALE,   STALE,   FORWARD),
@@ -96,3 +104,4 @@ def test_a_read_is_routed_by_its_mode_and_the_status_of_the_server(name: str) ->
 def test_reads_that_wait_at_a_follower_have_no_follow_up_which_it_would_skip() -> None:
     load_endpoints()
     assert FOLLOW_UPS and not [method for method in FOLLOW_UPS if method.startswith(FOLLOWER_SERVICES)]
+    assert PROXY_METHODS.isdisjoint(FOLLOW_UPS)
