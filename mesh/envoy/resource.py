@@ -62,6 +62,8 @@ Resources = Mapping[str, Mapping[str, Resource]]
 """By type URL and name. Has every kind of `ORDER`, possibly empty."""
 NO_RESOURCES: Mapping[str, Resource] = {}
 _SERIALS = count()
+_FEW = 32
+"""Up to this number of lookups, it does not pay to flatten layers."""
 
 
 class SharedResources(dict[str, Resource]):
@@ -110,8 +112,10 @@ def flatten(resources: Mapping[str, Resource]) -> Mapping[str, Resource]:
 
 def select(resources: Mapping[str, Resource], names: Collection[str]) -> tuple[Resource, ...]:
     """Return the resources with some names, which all exist."""
-    if type(resources) is Layers:
-        return tuple(map(resources.own.get, names, map(resources.shared.get, names)))  # type: ignore[arg-type]
+    if type(resources) is Layers and not resources.own:
+        resources = resources.shared
+    elif len(names) > _FEW:
+        resources = flatten(resources)
     return tuple(map(resources.__getitem__, names))
 
 

@@ -21,6 +21,7 @@ from hyperframe.frame import (
     SettingsFrame,
     WindowUpdateFrame,
 )
+from msgspec import Struct
 
 from rpc.grpc import frames
 from rpc.grpc.frames import ConnectionBroken, Data, ErrorCode
@@ -52,7 +53,7 @@ class Opened(NamedTuple):
     metadata: dict[str, str]
 
 
-class Message(NamedTuple):
+class Message(Struct, frozen=True, gc=False):
     """A message from the client."""
 
     call: int

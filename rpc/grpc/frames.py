@@ -4,11 +4,11 @@ import struct
 from collections.abc import Iterator
 from enum import IntEnum
 from functools import lru_cache
-from typing import NamedTuple
 
 from hpack.hpack import encode_integer
 from hyperframe.exceptions import HyperframeError, InvalidFrameError
 from hyperframe.frame import DataFrame, Frame
+from msgspec import Struct
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_PAYLOAD = 16384
@@ -49,7 +49,7 @@ class ConnectionBroken(Exception):
         self.reason = reason
 
 
-class Data(NamedTuple):
+class Data(Struct, frozen=True, gc=False):
     """A DATA frame, of which there are too many to leave them all to `hyperframe`. `size` includes any padding."""
 
     stream_id: int

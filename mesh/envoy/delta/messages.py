@@ -4,13 +4,14 @@ import functools
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from mesh.envoy.resource import LISTENER, SECRET, Resource
 from model.codec.protobuf import begin_field
 
 
-class Request(NamedTuple):
+class Request(Struct, frozen=True, gc=False):
     """Envoy's request for one kind of resource: an acknowledgement, a change of the subscription, or both."""
 
     kind: str
@@ -23,7 +24,7 @@ class Request(NamedTuple):
     """Envoy's reason for rejecting the response with this `nonce`."""
 
 
-class Response(NamedTuple):
+class Response(Struct, frozen=True, gc=False):
     """One message to Envoy."""
 
     kind: str
