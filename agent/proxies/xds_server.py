@@ -377,6 +377,7 @@ class DeltaXdsStream:
 
     def _note_subject(self, node: Node) -> None:
         self.declared_namespace = read_namespace(node)
+        self._label = naming.service_label(node.id, self.declared_namespace)[:256]  # For the log, if it is refused.
         self._is_host = bool(node.metadata.fields[WHOLE_HOST].string_value)
 
     def _handle_unread(self) -> None:
