@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -25,6 +26,7 @@ from model.scoped_ids import ScopedID
 from rpc.grpc.status import CallError, Code
 from tests.mesh.snapshot.world import World
 from tests.support.process import Agent, free_ports
+from tests.support.waiting import until_async
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 LISTENER = "type.googleapis.com/envoy.config.listener.v3.Listener"
@@ -121,6 +123,9 @@ async def test_other_tokens_get_nothing(agent: Agent, token: str) -> None:
     unknown = token.startswith("1111")
     assert code is (grpc.StatusCode.UNAUTHENTICATED if unknown else grpc.StatusCode.PERMISSION_DENIED)
     assert ("ACL not found" if unknown else "Permission denied") in text
+    await until_async(
+        lambda: re.search(f"refused an Envoy: proxy=web-sidecar-proxy .*{text[:13]}", agent.log.read_text())
+    )
     await caller.close()
 
 
