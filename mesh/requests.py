@@ -10,7 +10,10 @@ import msgspec
 
 
 class Part(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True, gc=False):
-    """Base of all parts: a value, equal to others with the same fields. Collections in it are tuples."""
+    """Base of all parts: a value, equal to others with the same fields. Collections in it are tuples.
+
+    A value is in no cycle, so the garbage collector need not visit it.
+    """
 
 
 class HeaderMatch(Part, frozen=True):

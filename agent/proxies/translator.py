@@ -170,7 +170,7 @@ class Translator:
         snapshot = self._select_parts(source, problems.append)
         if previous is not None and (previous.source.taps, previous.source.network) != (source.taps, source.network):
             previous = None
-        single = self._translate_single(snapshot.own_part(), source.taps, admin, previous and previous.single)
+        single = self._translate_single(snapshot.own_part(), source.taps, admin, previous.single if previous else None)
         resources, combined = single.resources, None
         problems += single.problems
         if isinstance(snapshot, TransparentSnapshot):
