@@ -8,6 +8,9 @@ once Envoy has acknowledged them, which it does when it has their endpoints. Unu
 stream is idle, since only Envoy knows when it requests its routes again after a reconnect. Endpoints and secrets never
 wait for anything: to delay them until the clusters are acknowledged would be a deadlock.
 
+What Envoy has requested for its last clusters or listeners is sent before the next ones. Otherwise an Envoy that is
+slower than a series of changes would have something incomplete until the series ends, and use none of it.
+
 A request for a resource by name always gets a response, even if it was sent before: after a change of its cluster,
 and after a reconnect, Envoy may have dropped it. Missing resources are reported as removed, or Envoy would wait for
 them. The exceptions are modules that Envoy still has after a reconnect, and the placeholders for those.
@@ -16,7 +19,7 @@ Rejected resources are sent again when something other than endpoints has change
 and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
 """
 
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from itertools import chain, compress
 from operator import attrgetter, not_
 
@@ -40,6 +43,8 @@ from mesh.naming import is_handover_filter
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
+_AWAITED_KINDS = {CLUSTER: (ENDPOINTS, SECRET), LISTENER: (FILTER, ROUTES)}
+"""What Envoy requests for those before it uses them."""
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
 _UNORDERED_KINDS = frozenset((ENDPOINTS, ROUTES, SECRET))
 """Kinds whose resources never wait for each other, and are removed only on request."""
@@ -239,15 +244,25 @@ class DeltaStream:
             return []
         if self._is_resuming:
             self._is_resuming = self._lacks_endpoints(self._target)
-        result = []
+        result: list[Response] = []
         for kind, state in self._subscriptions.items():
             has_work = state.outdated or state.pending or state.obsolete or (state.is_wildcard and not state.was_sent)
-            if has_work and state.is_active and (response := self._next_response(kind, state)) is not None:
+            if not (has_work and state.is_active):
+                continue
+            if state.is_wildcard and state.was_sent and state.outdated:
+                result += self._answer_requests(_AWAITED_KINDS[kind])
+            if (response := self._next_response(kind, state)) is not None:
                 result.append(response)
         if self._is_idle and not result and (unused := self._unused_clusters()):
             result.append(self._respond(CLUSTER, (), unused))
         self._is_idle = False
         return result
+
+    def _answer_requests(self, kinds: Iterable[str]) -> Iterator[Response]:
+        for kind in kinds:
+            state = self._subscriptions[kind]
+            if state.pending and (response := self._next_response(kind, state)) is not None:
+                yield response
 
     def _unused_clusters(self) -> list[str]:
         """Return clusters that Envoy has but no longer needs."""

@@ -568,3 +568,17 @@ def test_a_stream_that_is_up_to_date_holds_nothing_for_shared_resources() -> Non
         return size
 
     assert measure(2000) < 2 * measure(20)
+
+
+@pytest.mark.parametrize(("kind", "awaited"), [(CLUSTER, ENDPOINTS), (LISTENER, ROUTES), (LISTENER, FILTER)])
+def test_a_slow_envoy_completes_each_change_of_a_series_before_it_gets_the_next(kind: str, awaited: str) -> None:
+    def with_services(names: str) -> Resources:
+        return {**target(), **{item: {name: resource(name) for name in names} for item in (kind, awaited)}}
+
+    made = DeltaStream("a")
+    made.set_target(with_services("a"))
+    made.receive(Request(kind))
+    first = made.responses()
+    made.set_target(with_services("ab"))
+    made.receive(Request(awaited, ("a",)))
+    assert said(acknowledge(made, first)) == [f"{SHORT[awaited]} a=1", f"{SHORT[kind]} b=1"]
