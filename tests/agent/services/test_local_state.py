@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
+from agent.config.settings import Config
 from agent.services import local_state as local_module
+from agent.services.changes import Change
 from agent.services.local_state import LocalState
+from agent.services.registrations import Registrations
 from model.codec.wire import Wire
 from model.errors import RpcError, classify
 from model.scoped_ids import ScopedID
@@ -240,3 +243,14 @@ async def test_a_comparison_that_is_requested_during_another_is_not_lost() -> No
     await local.wait_for_sync()
     await local.stop()
     assert catalog.read == 2
+
+
+async def test_the_services_of_a_deleted_namespace_stay_out_of_its_successor_while_their_files_are_removed(tmp_path):
+    catalog = Catalog()
+    local = LocalState(catalog, Node(node="node1"), False, has_namespaces=lambda: True)
+    agent = Registrations(Config(node_name="node1"), local, tmp_path, "an-id", catalog)
+    services = {ScopedID(name, name): (NodeService(id=name, service=name, namespace=name), "") for name in ("a", "b")}
+    await agent.commit(lambda: Change(services))
+    await asyncio.gather(agent.drop_namespace("a"), local.sync_changes())
+    assert catalog.taken == ["b"]
+    assert list(local.services) == [ScopedID("b", "b")] and not local.is_held(ScopedID("a", "a"))

@@ -32,7 +32,6 @@ from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, Ser
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from model.structs.operator import IndexedRetention, Retention
 from rpc.caller import Caller
-from tests.agent.services.test_local_state import Catalog
 
 
 class Nobody(Caller):
@@ -580,14 +579,3 @@ async def test_restarts_do_not_revive_an_expired_ttl_check_of_a_file(tmp_path: P
         agent = an_agent(tmp_path, services=in_file)
         assert agent.local.checks[ScopedID("file")].status == "critical"
         await agent.close()
-
-
-async def test_the_services_of_a_deleted_namespace_stay_out_of_its_successor_while_their_files_are_removed(tmp_path):
-    catalog = Catalog()
-    local = LocalState(catalog, Node(node="node1"), False, has_namespaces=lambda: True)
-    agent = Registrations(Config(node_name="node1"), local, tmp_path, "an-id", Nobody())
-    services = {ScopedID(name, name): (NodeService(id=name, service=name, namespace=name), "") for name in ("a", "b")}
-    await agent.commit(lambda: Change(services))
-    await asyncio.gather(agent.drop_namespace("a"), local.sync_changes())
-    assert catalog.taken == ["b"]
-    assert list(local.services) == [ScopedID("b", "b")] and not local.is_held(ScopedID("a", "a"))
