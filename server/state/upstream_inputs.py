@@ -36,6 +36,8 @@ DEFAULTS_KEY = metadata_key(DEFAULTS)
 _OWN_KEYS = (KUBERNETES_NAMESPACE, SYNTHETIC, WAKE_TIMEOUT, DEFAULTS_KEY)
 _PORTS = ""
 """Among the metadata keys that policies depend on, it stands for the ports."""
+_MANY_INSTANCES = 1000
+"""The profiles of a larger service are counted when a snapshot is loaded: its first query would hold the event loop."""
 _NO_PORTS = (0,), frozenset[tuple[str, int]]()
 
 
@@ -89,6 +91,9 @@ class UpstreamInputs:
         for tables in (self._catalog, *self._catalog.others.values()):
             for row in tables.instances:
                 self._count_in_pod(index, row.service, 1)
+            for name in tables.known_names():
+                if len(tables.service_keys(name)) + len(tables.connect_keys(name)) > _MANY_INSTANCES:
+                    self.profiles(tables.namespace, name)
 
     def track(self, part: str, namespaces: Collection[Stored], watch: Watch | None) -> int:
         """Track a part in some namespaces, or for "*" in all, and return the index to wait from."""
