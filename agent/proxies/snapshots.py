@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders
-from agent.proxies.composer import Composer, Follower, Source, Token
+from agent.proxies.composer import Composer, Follower, Results, Source, Token
 from agent.proxies.queries import Queries
 from agent.proxies.shared_calls import CallsSource
 from agent.security.leaf_certificates import LeafCertificates
@@ -107,6 +107,8 @@ class ProxySnapshotHandle(ChangeCounter):
         """The shared parts that its last composition has asked for."""
         self.reader: str | None = None
         """Its token, while that is among the `CatalogReaders`."""
+        self.frozen_calls: Results = {}
+        """While that token is in doubt, the shared parts from before."""
         self.origin: tuple[Registration, str] | None = None
         """The registration and the token of the snapshot, if its proxy may outlive that registration."""
         self.is_deregistered = False
@@ -172,7 +174,7 @@ class ProxySnapshots:
         self._has_seen_namespace = False
         """Whether a proxy outside `default` has shown that there are namespaces, which the agent may learn later."""
         self._proxies = proxies
-        self._readers = CatalogReaders(self._check_token)
+        self._readers = CatalogReaders(self._check_token, self._resume_token)
         self._queries = Queries(caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces())
         self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced, self._update_interval)
         self._cluster = cluster
@@ -377,7 +379,7 @@ class ProxySnapshots:
             self._composer.release(follower, {item for item in follower.sources if not isinstance(item, SharedCalls)})
             return
         follower.changed.clear()
-        answers = self._composer.read(follower, follower.sources)
+        answers = self._read(handle, follower.sources)
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
             handle.own_part = composition.own
@@ -390,7 +392,7 @@ class ProxySnapshots:
                 self._release(handle)
                 self._composer.compose_soon(follower)
                 return
-            if composition.snapshot is not None or not (new_answers := self._composer.read(follower, missing)):
+            if composition.snapshot is not None or not (new_answers := self._read(handle, missing)):
                 break
             answers |= new_answers
         if self._withdraw_if_outlived(proxy, handle):
@@ -407,6 +409,14 @@ class ProxySnapshots:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.origin = (registration, token) if registration.pod is None else None  # A Pod ends with its last one.
         handle.update(composition.snapshot)
+
+    def _read(self, handle: ProxySnapshotHandle, dependencies: Iterable[Dependency[Any]]) -> Results:
+        """Return a proxy's results. While its token is in doubt, only its own queries bring news, such as denials."""
+        results = self._composer.read(handle.follower, dependencies)
+        if handle.reader not in self._readers.doubted:
+            return results
+        own = {key: value for key, value in results.items() if handle.follower.sources[key].token is not None}
+        return {key: value for key, value in handle.frozen_calls.items() if key in results} | own
 
     def _withdraw_if_outlived(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> bool:
         """Stop a proxy that would start in the successor of a deleted namespace with a token that is gone."""
@@ -430,6 +440,7 @@ class ProxySnapshots:
         """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
         reader = handle.follower.token if any(item.allowed.reads_catalog for item in calls) else None
         if reader != handle.reader:
+            handle.frozen_calls = {}
             if reader is not None:
                 self._readers.add(reader)
             if handle.reader is not None:
@@ -444,11 +455,19 @@ class ProxySnapshots:
             self._composer.release(handle.follower, sources.keys() - overtaken)
 
     def _check_token(self, token: str) -> None:
-        """Ask the servers again whether a token reads the whole catalog."""
+        """Ask the servers again whether a token reads the whole catalog, and freeze what its proxies share."""
         for handle in self._handles.values():
             for dependency, followed in handle.follower.sources.items() if handle.reader == token else ():
                 if type(dependency) is IntentionUpstreams:
                     followed.source.refresh_now()
+                elif followed.token is None and followed.source.version:
+                    handle.frozen_calls[dependency] = followed.source.answer
+
+    def _resume_token(self, token: str) -> None:
+        for handle in self._handles.values():
+            if handle.reader == token:
+                handle.frozen_calls = {}
+                self._composer.compose_soon(handle.follower)
 
     def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
         if isinstance(dependency, SharedCalls):
@@ -464,7 +483,8 @@ class ProxySnapshots:
         for follower in list(followed.followers) if followed is not None else ():
             handle = self._by_follower.get(follower)
             if handle is not None and isinstance(snapshot := handle.snapshot, TransparentSnapshot):
-                if snapshot.calls is previous and wanted in handle.calls and not follower.changed:
+                is_settled = not follower.changed and handle.reader not in self._readers.doubted
+                if snapshot.calls is previous and wanted in handle.calls and is_settled:
                     handle.update(msgspec.structs.replace(snapshot, calls=calls))
                 elif not calls.summary.questions:
                     self._composer.compose_soon(follower)

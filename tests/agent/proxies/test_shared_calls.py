@@ -1,5 +1,6 @@
 """Transparent proxies share queries, compositions and resources, as far as their tokens' rights allow."""
 
+import asyncio
 import contextlib
 from collections import Counter
 from typing import Any
@@ -37,6 +38,8 @@ class SecuredAgent(Agent):
         server.call_wire = lambda method, fields: call_wire(method, {**fields, "Token": ROOT})
         self.policies, self.tokens, self.handles, self.stack = {}, {}, {}, contextlib.ExitStack()
         self.sent_tokens: list[str] = []
+        self.tells_rights = asyncio.Event()
+        self.tells_rights.set()
 
     def service_token(self, service_id: ScopedID) -> str:
         return self.tokens[service_id.id.removesuffix("-sidecar-proxy")].secret_id
@@ -44,13 +47,21 @@ class SecuredAgent(Agent):
     async def call(self, method: str, args: Any) -> Any:
         if method == "Health.ServiceNodes":
             self.sent_tokens.append(args.token)
-        return await super().call(method, args)
+        reply = await super().call(method, args)
+        if method == "Internal.IntentionUpstreams" and not self.tells_rights.is_set():
+            await self.tells_rights.wait()
+            return await super().call(method, args)
+        return reply
 
     async def start(self, name: str, rules: str = "", **proxy: Any) -> None:
         self.policies[name] = await AclServer.policy(self.server, name, READ % name + rules)
         self.tokens[name] = await AclServer.token(self.server, name)
         await self.put(name, f"10.1.0.{len(self.tokens)}", Mode="transparent", **proxy)
         self.handles[name] = self.stack.enter_context(self.snapshots.track(ScopedID(f"{name}-sidecar-proxy")))
+
+    async def restrict(self, name: str, rules: str) -> None:
+        policy = msgspec.structs.replace(self.policies[name], rules=READ % name + rules)
+        await self.server.call("ACL.PolicySet", policy=policy, token=ROOT)
 
     def addresses(self, caller: str, service: str) -> list[str]:
         snapshot = self.handles[caller].snapshot
@@ -137,8 +148,7 @@ async def test_the_others_lose_nothing_when_the_token_that_asks_for_all_loses_ri
     seen = list[list[str]]()
     for other in others:
         agent.handles[other].on_change.append(lambda other=other: seen.append(agent.addresses(other, "vault")))
-    narrowed = msgspec.structs.replace(agent.policies[name], rules=READ % name + rules)
-    await agent.server.call("ACL.PolicySet", policy=narrowed, token=ROOT)
+    await agent.restrict(name, rules)
     await agent.move("vault", "10.0.0.2", *others)
     await agent.move("web", "10.0.0.3", *"abc")
     assert all(seen) and agent.addresses(name, "vault") == []
@@ -150,6 +160,21 @@ async def test_a_proxy_whose_token_is_deleted_keeps_its_last_snapshot_and_learns
     for address in ("10.0.0.2", "10.0.0.3"):
         await agent.move("web", address, *others)
     assert agent.addresses(name, "web") == ["10.0.0.1"]
+
+
+@pytest.mark.parametrize(("later_rules", "expected"), [(HIDE, []), ("", ["10.0.0.2"])], ids=["lost", "restored"])
+async def test_a_token_in_doubt_gets_denials_but_no_replies_to_other_tokens(agent, later_rules, expected) -> None:
+    name, others = agent.asking()
+    agent.tells_rights.clear()
+    await agent.restrict(name, HIDE)
+    await agent.move("vault", "10.0.0.2", *others)
+    await agent.write(Kind="service-intentions", Name=name, Sources=[{"Name": "web", "Action": "deny"}])
+    await until_async(lambda: "web" in repr(agent.handles[name].snapshot.listeners))
+    assert agent.addresses(name, "vault") == ["10.0.0.1"]
+    await agent.restrict(name, later_rules)
+    agent.tells_rights.set()
+    await until_async(lambda: agent.addresses(name, "vault") == expected)
+    await agent.move("web", "10.0.0.2", *"abc")
 
 
 async def test_a_route_for_some_callers_reaches_only_those(agent) -> None:
