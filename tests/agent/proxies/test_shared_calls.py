@@ -88,6 +88,8 @@ async def agent():
     for name in "abc":
         await made.start(name)
     await until_async(lambda: all(made.addresses(x, y) for x in "abc" for y in ("a", "b", "c", "web")))
+    composer = made.snapshots._composer
+    await until_async(lambda: not composer._held and composer.task.done())
     with made.stack:
         yield made
     made.snapshots.close()
@@ -216,7 +218,6 @@ async def test_services_that_are_created_together_cost_one_outline_and_delay_no_
         return "web" in repr(agent.handles["a"].snapshot.listeners)
 
     composer, outlines = agent.snapshots._composer, set()
-    await until_async(lambda: not composer._held)
     monkeypatch.setattr(composer, "interval", lambda: 600)
     await agent.write(Kind="service-intentions", Name="a", Sources=[{"Name": "web", "Action": "deny"}])
     agent.handles["b"].on_change.append(lambda: outlines.add(agent.handles["b"].snapshot.calls.outline))
