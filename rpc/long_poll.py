@@ -7,6 +7,7 @@ and retried with jittered backoff. If the caller offers a subscription, it repla
 
 import abc
 import asyncio
+import contextlib
 import inspect
 import logging
 import random
@@ -115,7 +116,7 @@ class LongPoll(Generic[T]):
         self._notifications = ChangeCounter()
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
-        """Whether `refresh_now` was called while no query was in flight."""
+        """Whether `refresh_now` was called since the last query began."""
         self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         """The latest run of the loop; None unless this is between `start` and `close`."""
@@ -160,10 +161,10 @@ class LongPoll(Generic[T]):
         """Query at once, as after a change of the token. A query in flight is cancelled."""
         if self._subscription is not None:
             self._start_loop(0)
-        elif self._scope is not None:
+            return
+        self._is_outdated = True  # The reply may arrive, or the pause end, before the cancellation.
+        if self._scope is not None and not self._scope.expired():
             self._scope.reschedule(asyncio.get_running_loop().time())
-        else:
-            self._is_outdated = True
 
     async def wait(self, version: int, seconds: float | None = None) -> bool:
         """Wait for a later version, or the first failure; return whether there is a later version."""
@@ -185,7 +186,6 @@ class LongPoll(Generic[T]):
             except Done:
                 return
             except _Interrupted:
-                index = 0
                 continue
             except Exception as error:
                 if self.can_repeat(error):
@@ -201,10 +201,8 @@ class LongPoll(Generic[T]):
                 backoff = Backoff(self.poll_settings.first_pause, self.poll_settings.longest_pause, UP_TO_HALF_LESS)
                 index, failures, pause = 0, failures + 1, backoff.delay_after(0 if has_no_servers else failures)
             if pause > 0:
-                try:
+                with contextlib.suppress(_Interrupted):
                     await self._interruptible(asyncio.sleep(pause))
-                except _Interrupted:
-                    index = 0  # Otherwise the query would wait for the next change.
 
     def can_repeat(self, error: Exception) -> bool:
         """Return whether an error does not count, because the next query will differ. For subclasses."""

@@ -13,6 +13,7 @@ from model.errors import NoServers, PermissionDenied, RpcError
 from model.load import USAGE, Usage
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
 from rpc.long_poll import Done, LongPoll, PollSettings
+from tests.support.waiting import until_async
 
 QUICK = PollSettings(least=0.0, first_pause=0.001, longest_pause=0.002)
 
@@ -179,6 +180,30 @@ async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> Non
         await servers.held.wait()
     followed.close()
     assert [one.min_query_index for one in servers.asked] == [0, 0]
+
+
+async def test_a_refresh_is_not_lost_if_the_reply_has_just_arrived() -> None:
+    servers, reply = Servers(), asyncio.Future[IndexedServices]()
+    followed = long_poll(servers)
+    followed._start_loop(1, lambda: reply)
+    await until_async(lambda: followed._scope)
+    reply.set_result(IndexedServices(index=7, services={}))
+    followed.refresh_now()
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0]
+
+
+async def test_a_refresh_may_come_while_the_previous_one_cancels_the_query() -> None:
+    servers = Servers(7)
+    followed = long_poll(servers)
+    followed.start()
+    await until_async(servers.held.is_set)
+    servers.held.clear()
+    followed.refresh_now()
+    await asyncio.sleep(0)
+    followed.refresh_now()
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0, 7, 0]
 
 
 async def test_queries_do_not_belong_to_the_request_that_starts_the_long_poll() -> None:
