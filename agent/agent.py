@@ -6,10 +6,12 @@ import math
 import random
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from agent import config_reload, remote_exec
+from agent.cluster.attachment.driver import Attachment
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
@@ -65,7 +67,9 @@ from mesh.explain.facts import PROXY_QUERY
 from mesh.pod_proxies import METHOD as POD_PROXIES_METHOD
 from mesh.snapshot.compat import OLDER_PROXIES_QUERY
 from mesh.snapshot.parts import Endpoint
+from model.errors import NoLeader
 from model.load import LOAD
+from model.membership import SEGMENT_KEY
 from model.metrics import Metrics
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
@@ -114,7 +118,7 @@ class Agent:
         self.node_id = data.node_id
         self.tasks = Tasks(log)
         self._has_left = False
-        self.join_failure = ""
+        self._join_failure = ""
         self.shutdown_signal = ShutdownSignal()
 
         # Access to the cluster.
@@ -122,7 +126,7 @@ class Agent:
         self.tokens = tokens = AgentTokens(config.acl, data.path)
         self.server_role = role = self._create_server_role() if config.server else None
         self.server = server = role.server if role is not None else None
-        self.delegate = server if server is not None else create_client(config, data, self.security)
+        self.delegate = server or create_client(config, data, self.security, lambda: tokens.agent)
         self.namespaces = NamespaceSwitch(self.delegate)
         self.namespace_tracker = NamespaceTracker(self.delegate, config.datacenter, data.path)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
@@ -315,7 +319,7 @@ class Agent:
     @property
     def node_meta(self) -> dict[str, str]:
         """This node's metadata: the configured keys, plus those that every agent sets."""
-        return {**self.config.node_meta, "consul-network-segment": "", "consul-version": CONSUL_VERSION}
+        return {**self.config.node_meta, SEGMENT_KEY: self.config.gossip.segment, "consul-version": CONSUL_VERSION}
 
     def _compose_node(self) -> Node:
         """Return this node's row for the catalog."""
@@ -360,11 +364,6 @@ class Agent:
         count_gossip_event(event)
         if isinstance(event, UserEvent):
             self.events.on_gossip(event)
-        elif isinstance(event, QueryReceived):
-            if event.name == PROXY_QUERY:
-                self.tasks.run("a query about proxies", self.proxy_inspector.respond(event))
-            elif event.name == OLDER_PROXIES_QUERY:
-                self.delegate.gossip.respond(event, self.proxy_inspector.older_proxies.encode())
         elif isinstance(event, MemberEvent) and parse_server(event.member):
             if event.kind is EventKind.JOIN:
                 # A returning server may lack this node's rows. The delay spreads the load of all agents' syncs.
@@ -372,11 +371,24 @@ class Agent:
             if event.kind in (EventKind.JOIN, EventKind.FAILED, EventKind.LEAVE):
                 self.cache.refresh_now()
             self.remember_servers()
+        elif isinstance(event, MemberEvent) and not self.config.gossip.is_enabled:
+            self.local.request_full_sync()  # It is attached again, and its node may have been removed meanwhile.
+
+    def on_query(self, respond: Callable[[QueryReceived, bytes], None], event: GossipEvent) -> None:
+        """Handle the queries among the events of a pool."""
+        if isinstance(event, QueryReceived) and event.name == PROXY_QUERY:
+            self.tasks.run(
+                "a query about proxies", self.proxy_inspector.respond(event.payload, partial(respond, event))
+            )
+        elif isinstance(event, QueryReceived) and event.name == OLDER_PROXIES_QUERY:
+            respond(event, self.proxy_inspector.older_proxies.encode())
 
     def remember_servers(self) -> None:
         """Store the addresses of the servers, if that is enabled."""
         if self._known_servers is not None and not self.shutdown_signal.is_requested:
-            self.tasks.run("storing the servers' addresses", self._known_servers.update(self.delegate.gossip.servers()))
+            gossip = self.delegate.gossip
+            servers = gossip.list_reachable_servers() if isinstance(gossip, Attachment) else gossip.servers()
+            self.tasks.run("storing the servers' addresses", self._known_servers.update(servers))
 
     def apply_limits(self, config: Config, https: ssl.SSLContext | None) -> None:
         """Apply limits and the HTTPS context to new connections."""
@@ -403,13 +415,24 @@ class Agent:
 
     def note_join_failure(self, reason: str) -> None:
         """Record why this agent cannot join its cluster; pass "" once it has joined."""
-        self.join_failure = reason
+        self._join_failure = reason
+
+    @property
+    def join_failure(self) -> str:
+        """Why this agent is not a member of its cluster, if that is known."""
+        gossip = self.delegate.gossip
+        if isinstance(gossip, Attachment):
+            return "" if gossip.is_attached else gossip.problem or self._join_failure
+        return self._join_failure
 
     # Operations of the API
 
     def explain_unavailability(self, may_name: bool = True) -> str:
         """Explain why no server or leader is available, and what to do. Only meaningful while that is the case."""
         gossip, is_joining = self.delegate.gossip, bool(self.config.retry_join)
+        if isinstance(gossip, Attachment) and gossip.problem and NoLeader.TEXT not in gossip.problem:
+            reason = gossip.problem if may_name else "its log says why"
+            return f"this agent has no gossip, and cannot attach to a server: {reason}"
         return explain_unavailability(
             ClusterView(gossip.servers(), is_joining, self.join_failure, gossip.name_conflict, may_name)
         )

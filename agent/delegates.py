@@ -1,5 +1,7 @@
 """Creates the delegate of a client agent from its configuration; a server's is in `server_role`."""
 
+from collections.abc import Callable
+
 from agent.cluster.client import Client, ClientConfig
 from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION, VERSION
@@ -12,8 +14,8 @@ BUILD = f"{CONSUL_VERSION}:{RELEASE_PREFIX}{VERSION}"
 """The compatible Consul version, with lictor's own version as the revision."""
 
 
-def create_client(config: Config, data: DataDir, security: Security) -> Client:
-    """Create a client."""
+def create_client(config: Config, data: DataDir, security: Security, token: Callable[[], str]) -> Client:
+    """Create a client; `token` returns the agent's own."""
     return Client(
         ClientConfig(
             node_name=config.node_name,
@@ -24,6 +26,10 @@ def create_client(config: Config, data: DataDir, security: Security) -> Client:
             advertise=config.advertise_addr,
             gossip_port=config.ports.serf_lan,
             lan=config.gossip.lan,
+            segment=config.gossip.segment,
+            has_gossip=config.gossip.is_enabled,
+            server_port=config.ports.server,
+            token=token,
             reconnect=config.gossip.advertise_reconnect,
             data_dir=data.path,
             fast=config.dev,

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from agent.cluster.attachment.driver import Attachment
 from agent.cluster.cache import Cache
 from agent.config.version import CONSUL_VERSION
 from agent.services.local_state import LocalState
@@ -20,7 +21,9 @@ from rpc.security import TlsRules
 MAX_CRITICAL_SERVICES = 200
 
 
-def update_agent_gauges(local: LocalState, cache: Cache, gossip: Gossip, rules: TlsRules, metrics: Metrics) -> None:
+def update_agent_gauges(
+    local: LocalState, cache: Cache, gossip: Gossip | Attachment, rules: TlsRules, metrics: Metrics
+) -> None:
     """Set the gauges of an agent."""
     version, _, pre = CONSUL_VERSION.partition("-")
     metrics.set_gauge("version", 1.0, version=version, pre_release=pre)
@@ -28,7 +31,10 @@ def update_agent_gauges(local: LocalState, cache: Cache, gossip: Gossip, rules: 
     metrics.set_gauge("agent.checks", float(len(local.checks)))
     metrics.set_gauge("agent.internal_errors", float(internal_errors.count))
     metrics.set_gauge("cache.entries_count", float(len(cache)))
-    metrics.set_gauge("memberlist.health.score", float(gossip.core.health_score), network="lan")
+    if isinstance(gossip, Attachment):
+        metrics.set_gauge("agent.attached", float(gossip.is_attached))
+    else:
+        metrics.set_gauge("memberlist.health.score", float(gossip.core.health_score), network="lan")
     if rules.certificate_expiry:
         labels = {"datacenter": local.node.datacenter, "node": local.node.node}
         metrics.set_gauge("agent.tls.cert.expiry", float(round(rules.certificate_expiry - time.time())), **labels)

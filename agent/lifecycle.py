@@ -8,6 +8,7 @@ import os
 import random
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -15,7 +16,7 @@ import msgspec
 from agent import config_reload
 from agent.agent import Agent
 from agent.cluster.client import Client
-from agent.cluster.coordinates import report_coordinates
+from agent.cluster.coordinates import read_coordinates, report_coordinates
 from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_pool, stay_joined
 from agent.cluster.known_servers import add_known_servers
 from agent.config.definitions.services import DefinitionError
@@ -129,6 +130,8 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
         raise StartError(_format_port_error(error, error.what, error.where)) from None
     count_initial_members(agent.delegate.gossip.size)
     agent.delegate.gossip.on_event(agent.on_gossip)
+    for pool in agent.delegate.lan_pools.values() or (agent.delegate.gossip,):
+        pool.on_event(partial(agent.on_query, pool.respond))
 
     stop_at_exit(agent.registrations.close)
     stop_at_exit(agent.local.stop)
@@ -246,7 +249,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
                 agent.agent_caller,
                 config.datacenter,
                 config.node_name,
-                lambda: delegate.coordinate,
+                lambda: read_coordinates(delegate.lan_pools),
                 lambda: delegate.gossip.size,
             ),
         )

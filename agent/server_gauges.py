@@ -26,6 +26,7 @@ def update_server_gauges(server: Server, metrics: Metrics) -> None:
     metrics.set_gauge("raft.applied_index", float(raft.applied_index))
     metrics.set_gauge("raft.last_index", float(raft.last_index))
     metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads + server.views.sources.subscriptions))
+    metrics.set_gauge("members.attached", float(len(server.agent_streams)))
     health = server.autopilot.health(server.config.node_id) if is_leader else None
     metrics.set_gauge("autopilot.healthy", float(health.healthy) if health is not None else math.nan)
     metrics.set_gauge(
@@ -41,7 +42,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     store = server.fsm.store
     servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
     metrics.set_gauge("members.servers", float(servers), datacenter=datacenter)
-    metrics.set_gauge("members.clients", float(max(0, server.gossip.size - servers)), datacenter=datacenter)
+    metrics.set_gauge("members.clients", float(server.count_clients()), datacenter=datacenter)
     update_state_gauges(store, datacenter, metrics)
     _update_peering_gauges(server, metrics)
     metrics.set_gauge("session_ttl.active", float(len(server.session_timers)))

@@ -56,8 +56,8 @@ class ServerRole:
         """Apply the request limits, and the offers to new agents."""
         server, requests = self.server, config.request_limits
         server.auto_encrypt = signing_offer(config)
-        server.auto_config = auto_config_offer(config, server.gossip_key, server.join_addresses)
-        server.join_offer = join_offer(config, server.gossip_key, server.join_addresses)
+        server.auto_config = auto_config_offer(config, server.gossip_key)
+        server.join_offer = join_offer(config, server.gossip_key)
         server.request_limits.configure(requests.mode, requests.read_rate, requests.write_rate)
 
     def reload(self, config: Config, previous: Config) -> None:
@@ -101,6 +101,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             wan_port=config.ports.serf_wan,
             lan=config.gossip.lan,
             wan=config.gossip.wan,
+            segments=config.gossip.segments,
             data_dir=data.path,
             use_consul_data=config.use_consul_data,
             is_invited=bool(config.tls.internal_rpc.ca_key_file),

@@ -21,12 +21,14 @@ class Timeouts(Generic[T]):
     def __contains__(self, item: T) -> bool:
         return item in self._deadlines
 
-    def start(self, item: T) -> None:
-        """Start an item's timeout, or start it anew."""
+    def start(self, item: T) -> float:
+        """Start an item's timeout, or start it anew; returns the event loop's time."""
+        now = asyncio.get_running_loop().time()
         self._deadlines.pop(item, None)
-        self._deadlines[item] = asyncio.get_running_loop().time() + self._seconds
+        self._deadlines[item] = now + self._seconds
         if not self._has_timer:
             self._set_timer()
+        return now
 
     def cancel(self, item: T) -> None:
         """Stop an item's timeout, if it has one."""

@@ -172,8 +172,10 @@ def server_tags(
     return tags
 
 
-def check_admission(own_name: str, own_id: str, datacenter: str, member: Member, own_address: str = "") -> str:
-    """Return why a member must be kept out of a datacenter's pool; "" to admit it.
+def check_admission(
+    own_name: str, own_id: str, datacenter: str, member: Member, own_address: str = "", segment: str = ""
+) -> str:
+    """Return why a member must be kept out of the pool of a datacenter's segment; "" to admit it.
 
     A member with this agent's ID and address is this agent under its previous name, which will soon fail.
     """
@@ -183,8 +185,8 @@ def check_admission(own_name: str, own_id: str, datacenter: str, member: Member,
         return ""
     if tags.get("dc") != datacenter:
         return f"Member '{member.name}' part of wrong datacenter '{tags.get('dc', '')}'"
-    if tags.get("segment"):
-        return f"Member '{member.name}' part of segment '{tags['segment']}'; this build has no segments"
+    if tags.get("segment", "") != segment:
+        return f"Member '{member.name}' part of wrong segment '{tags.get('segment', '')}' (expected '{segment}')"
     same_id = tags.get("id", "").lower() == own_id.lower() and bool(own_id)
     if same_id and member.name != own_name and member.address != own_address:
         return f"Member '{member.name}' has conflicting node ID '{tags['id']}' with this agent's ID"

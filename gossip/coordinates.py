@@ -15,6 +15,7 @@ from typing import Any
 
 from gossip import wire
 from gossip.wire import GossipError
+from model.structs.coordinate import CoordinateVector
 
 DIMENSIONS = 8
 MAX_ERROR = 1.5
@@ -187,3 +188,8 @@ def _random_unit(dimensions: int, random: Random) -> tuple[float, ...]:
         length = _length(vector)
         if length > _ZERO:
             return tuple(component * (1.0 / length) for component in vector)
+
+
+def to_vector(coordinate: Coordinate) -> CoordinateVector:
+    """Return a coordinate in the API's form."""
+    return CoordinateVector(coordinate.adjustment, coordinate.error, coordinate.height, list(coordinate.vector))

@@ -18,6 +18,17 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 @dataclass(frozen=True)
+class SegmentOptions:
+    """A server's addresses in a network segment. With `rpc_listener`, it accepts calls at `bind`, too."""
+
+    name: str
+    bind: str
+    advertise: str
+    port: int
+    rpc_listener: bool = False
+
+
+@dataclass(frozen=True)
 class PoolOptions:
     """An agent's options for one pool.
 

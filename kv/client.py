@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import logging
+import math
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
@@ -21,6 +22,8 @@ log = logging.getLogger("lictor.lock")
 LOCK_FLAG = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAG = 0xE0F69A2BAA414DE0
 SEMAPHORE_KEY = ".lock"
+RENEWALS_PER_LEASE, ATTEMPTS_PER_LEASE = 8, 4
+"""A lease has to outlast the loss of a server, so it is renewed early, and a renewal that hangs is repeated."""
 
 
 class LockError(Exception):
@@ -29,6 +32,9 @@ class LockError(Exception):
 
 class KvApi(Protocol):
     """The API calls that locks need. They raise ConnectionError or OSError when no server responds."""
+
+    lease: float
+    """Seconds after a renewal at which an agent without gossip may lose the last created session; else 0."""
 
     async def create_session(self, name: str, ttl: str) -> str:
         """Create a session and return its ID."""
@@ -81,6 +87,7 @@ class _SessionLock:
         self._timing = timing
         self._session = ""
         self._tasks = Tasks(log)
+        self._renewals: asyncio.Task[None]
         self.lost = asyncio.Event()
         """Set when the lock is lost while it was held."""
 
@@ -91,30 +98,46 @@ class _SessionLock:
         renewed_at = loop.time()
         self._session = await self._api.create_session(self._name, self._ttl)
         self.lost = asyncio.Event()
-        self._tasks.run("renewing a session", self._keep_alive(self._session, renewed_at))
+        self._renewals = self._tasks.run("renewing a session", self._keep_alive(self._session, renewed_at))
+
+    async def _start_lease(self) -> None:
+        """Change to a lease once the lock is acquired, if sessions have one. Only a renewal starts it."""
+        if not self._api.lease:
+            return
+        clock, renewed_at = asyncio.get_running_loop().time, -math.inf
+        while clock() - renewed_at > self._api.lease / 2:
+            renewed_at = clock()
+            if not await self._api.renew_session(self._session):
+                raise LockError("the session has ended")
+        self._renewals.cancel()
+        self.lost.clear()
+        self._tasks.run("renewing a lease", self._keep_alive(self._session, renewed_at, self._api.lease))
 
     def _start_watching(self, ownership: AsyncIterator[bool]) -> None:
         self._tasks.run("watching a lock", self._watch_ownership(ownership))
 
-    async def _keep_alive(self, session: str, renewed_at: float) -> None:
+    async def _keep_alive(self, session: str, renewed_at: float, lease: float = math.inf) -> None:
         """Keep renewing the session.
 
-        If there is no response for a whole TTL, the lock counts as lost, as another client may soon acquire it.
+        If there is no response for a whole TTL or lease, the lock counts as lost, as others may soon acquire it.
         """
-        loop, ttl = asyncio.get_running_loop(), parse_duration(self._ttl) / SECOND
-        pause = self._timing.renew
+        loop, ttl = asyncio.get_running_loop(), min(parse_duration(self._ttl) / SECOND, lease)
+        pause = interval = min(self._timing.renew, lease / RENEWALS_PER_LEASE)
         with contextlib.suppress(TimeoutError):
             while True:
                 async with asyncio.timeout_at(renewed_at + ttl):
                     await asyncio.sleep(pause)
                     started = loop.time()
                     try:
-                        if not await self._api.renew_session(session):
-                            break
-                        renewed_at, pause = started, self._timing.renew
+                        async with asyncio.timeout(min(ttl, lease / ATTEMPTS_PER_LEASE)):
+                            if not await self._api.renew_session(session):
+                                break
+                        renewed_at, pause = started, interval
+                    except TimeoutError:
+                        pause = 0.0
                     except (OSError, LockError) as error:
                         log.warning("cannot renew the session: session=%s error=%s", session, error)
-                        pause = min(self._timing.renew_again, pause)
+                        pause = min(self._timing.renew_again, interval)
         self.lost.set()
 
     async def _watch_ownership(self, ownership: AsyncIterator[bool]) -> None:
@@ -168,6 +191,7 @@ class Lock(_SessionLock):
         try:
             async with asyncio.timeout(timeout):
                 await self._contend()
+            await self._start_lease()
         except TimeoutError:
             await self._end_session()
             return False
@@ -257,6 +281,7 @@ class Semaphore(_SessionLock):
         try:
             async with asyncio.timeout(timeout):
                 await self._contend()
+            await self._start_lease()
         except TimeoutError:
             await self._leave()
             return False

@@ -123,6 +123,14 @@ class NoServers(ClusterUnavailable):
     TEXT = "No known Consul servers"
 
 
+class HostUnreachable(KnownError):
+    TEXT = "cannot connect to this host at"
+
+
+class DuplicateAgent(KnownError):
+    TEXT = "Another agent has the same name and ID"
+
+
 class NotReadyForConsistentReads(KnownError):
     TEXT = "Not ready to serve consistent reads"
 

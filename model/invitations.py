@@ -50,9 +50,16 @@ def parse_invitation(text: str) -> InvitationText:
     if match is None:
         raise ValueError("it is incomplete, or was changed")
     addresses = tuple(match[2].split(","))
-    if len(addresses) > MAX_ADDRESSES or not all(0 < int(item.rpartition(":")[2]) < 65536 for item in addresses):
+    if not are_valid_addresses(addresses):
         raise ValueError(f"it must have at most {MAX_ADDRESSES} addresses, with ports from 1 to 65535")
     return InvitationText(match[1], addresses, match[3], match[4], match[5])
+
+
+def are_valid_addresses(addresses: tuple[str, ...]) -> bool:
+    """Return whether an invitation can have these, each as `host:port`."""
+    return len(addresses) <= MAX_ADDRESSES and all(
+        re.fullmatch(_ADDRESS, item) and 0 < int(item.rpartition(":")[2]) < 65536 for item in addresses
+    )
 
 
 def fingerprint(der: bytes) -> str:

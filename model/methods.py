@@ -6,6 +6,18 @@ The legacy ACL calls and the protobuf ones (AutoConfig) are not here.
 from typing import Any, NamedTuple
 
 from model.codec.wire import Wire
+from model.membership import (
+    AttachmentReport,
+    AttachmentVerdicts,
+    LeaveRequest,
+    MemberList,
+    MemberQuery,
+    MemberResponses,
+    MembersRequest,
+    RelayRequest,
+    RelayResponse,
+    SegmentAddresses,
+)
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodDeleteRequest,
@@ -353,6 +365,12 @@ METHODS: dict[str, Method] = {
         Method("KVS.ListAt", KeyHistoryRequest, IndexedDirEntries),
         Method("KVS.List", KeyRequest, IndexedDirEntries),
         Method("KVS.ListKeys", KeyListRequest, IndexedKeyList),
+        Method("Membership.ForceLeave", LeaveRequest, bool),
+        Method("Membership.Leave", LeaveRequest, bool),
+        Method("Membership.List", MembersRequest, MemberList),
+        Method("Membership.Query", MemberQuery, MemberResponses),
+        Method("Membership.Relay", RelayRequest, RelayResponse),
+        Method("Membership.Report", AttachmentReport, AttachmentVerdicts),
         Method("Namespace.Delete", NamespaceRequest, bool),
         Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.OlderClients", NamespaceQuery, OlderClients),
@@ -373,6 +391,7 @@ METHODS: dict[str, Method] = {
         Method("Operator.RaftRemovePeerByID", RaftRemovePeerRequest, Empty),
         Method("Operator.Retention", DCSpecificRequest, IndexedRetention),
         Method("Operator.RetentionSet", RetentionSetRequest, bool),
+        Method("Operator.SegmentList", DCSpecificRequest, list[str]),
         Method("Operator.ServerHealth", DCSpecificRequest, AutopilotHealthReply),
         Method("Operator.TransferLeader", TransferLeaderRequest, TransferLeaderResponse),
         Method("Operator.Usage", OperatorUsageRequest, Usage),
@@ -399,6 +418,7 @@ METHODS: dict[str, Method] = {
         Method("Status.Peers", DCSpecificRequest, list[str]),
         Method("Status.Ping", Empty, Empty),
         Method("Status.RaftStats", Empty, RaftStats),
+        Method("Status.Segments", Empty, SegmentAddresses),
         Method("Traffic.Copy", TrafficCopyRequest, TrafficCopy),
         Method("Traffic.Export", TrafficExport, bool),
         Method("Traffic.Metrics", TrafficQuery, TrafficReply),

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import socket
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -27,7 +27,7 @@ from model.load import Usage
 from model.methods import METHODS
 from model.metrics import METRICS
 from model.structs.base import Query
-from rpc import snapshot_stream, views
+from rpc import attachments, snapshot_stream, views
 from rpc.addresses import listen_hosts
 from rpc.grpc.server import GrpcServer
 from rpc.incoming_connection import (
@@ -76,6 +76,7 @@ MAX_BUFFERED = 256 << 20
 GossipHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 Dispatch = Callable[[str, Any, Callable[[Any], Any], ForwardingInfo], Coroutine[Any, Any, Any]]
 ViewHandler = Callable[[Callable[[], Awaitable[bytes]], Callable[[bytes], Awaitable[None]], str], Awaitable[None]]
+AttachmentHandler = Callable[[Stream, str, Callable[[], None]], Awaitable[None]]
 
 
 class Listener:
@@ -110,6 +111,9 @@ class Listener:
         """The WAN pool's handlers for connections through mesh gateways: GOSSIP_PACKETS and GOSSIP_STREAM."""
         self.serve_views: ViewHandler | None = None
         """Takes over a stream whose call is `views.METHOD`: gets its `read`, its `write` and the client's address."""
+        self.serve_attachment: AttachmentHandler | None = None
+        """The same for `attachments.METHOD`: gets the stream, the address, and a function that exempts the connection
+        from `max_per_client`, since thousands of agents may be behind one load balancer."""
         self._dispatch = dispatch
         self._raft = raft
         self._snapshot = snapshot
@@ -197,7 +201,7 @@ class Listener:
             log.warning("refused a connection, its certificate belongs to a service: address=%s", connection.client)
             return
         if first == MULTIPLEXED:
-            session = Session(reader, writer, False, lambda stream: self._serve_stream(stream, connection.client))
+            session = Session(reader, writer, False, lambda stream: self._serve_stream(stream, connection))
             self._sessions.add(session)
             try:
                 await session.wait_closed()
@@ -248,15 +252,17 @@ class Listener:
         finally:
             inner_writer.close()
 
-    async def _serve_stream(self, stream: Stream, client: str) -> None:
+    async def _serve_stream(self, stream: Stream, connection: IncomingConnection) -> None:
+        client = connection.client
         if await stream.skip(GREETING):
             await self._pipelines.serve(stream, client)
             return
         read = partial(stream.read, is_urgent)
-        if await self._serve_calls(
-            read, stream.write, client, None, stream.cancel_on_reset, self.serve_views is not None
-        ):
-            assert self.serve_views is not None
+        upgrades = [views.METHOD] * bool(self.serve_views) + [attachments.METHOD] * bool(self.serve_attachment)
+        upgrade = await self._serve_calls(read, stream.write, client, None, stream.cancel_on_reset, upgrades)
+        if upgrade == attachments.METHOD and self.serve_attachment is not None:
+            await self.serve_attachment(stream, client, connection.on_close)
+        elif upgrade == views.METHOD and self.serve_views is not None:
             try:
                 await self.serve_views(stream.read_urgently, stream.write, client)
             except WireError as error:
@@ -269,13 +275,13 @@ class Listener:
         client: str,
         allowed: frozenset[str] | None = None,
         cancel_scope: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
-        has_views: bool = False,
-    ) -> bool:
+        upgrades: Container[str] = (),
+    ) -> str:
         """Serve the calls of a client's stream, one after another, until it ends or sends invalid data.
 
         With `allowed`, no other methods exist, and calls are small. Reads run within `cancel_scope()`: they may block
         for ten minutes, and end when the client disconnects. A write that has begun is carried out.
-        With `has_views`, returns True once the client has asked for the stream to carry views.
+        Returns "", or one of the methods in `upgrades`, after which the stream carries another protocol.
         """
         values = (
             ValueReader(self.max_request, MAX_DECODED_BYTES) if allowed is None else ValueReader(MAX_INSECURE_MESSAGE)
@@ -303,14 +309,14 @@ class Listener:
             while True:
                 header = await next_value()
                 if not isinstance(header, dict):
-                    return False
+                    return ""
                 sequence, method = header.get("Seq"), header.get("ServiceMethod")
                 if not isinstance(sequence, int) or not isinstance(method, str):
-                    return False
-                if method == views.METHOD and has_views:
+                    return ""
+                if method in upgrades:
                     await next_value()
                     await write(encode_reply(sequence, method, "", {}))
-                    return True
+                    return method
                 with self._track_write(method) as is_late:
                     body = await next_value()
                     self._buffered -= counted
@@ -327,12 +333,12 @@ class Listener:
                     await write(reply)
                 del reply, body  # The next call may be minutes away, on each of thousands of streams.
                 if not is_open:
-                    return False
+                    return ""
         except EOFError:
-            return False
+            return ""
         except WireError as error:
             log.warning("closed a stream of calls: error=%s", error)
-            return False
+            return ""
         finally:
             self._buffered -= counted
 

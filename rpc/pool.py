@@ -195,6 +195,13 @@ class Pool:
             for connection in self._connections.get(route, ()):
                 connection.session.check_liveness()
 
+    def disconnect(self, address: str) -> None:
+        """Close the connections to a server now."""
+        for route in ((address, False), (address, True)):
+            self._dial_locks.pop(route, None)
+            for connection in self._connections.pop(route, ()):
+                connection.session.abort()
+
     async def close(self) -> None:
         """Close every connection."""
         connections, self._connections = self._connections, {}

@@ -175,10 +175,12 @@ class Session:
         self._go_away_confirmed = asyncio.Event()
         self._flushing = False
         self.closed = False
+        self.reads = 0
+        """How often data has arrived."""
         self._reading = Tasks()
         """The task that reads frames, which outlasts the others until the connection ends."""
         self._reading.run("reading a connection", self._read_frames())
-        self._tasks.run("pinging", self._ping_regularly())
+        self._pinging = self._tasks.run("pinging", self._ping_regularly())
 
     @property
     def is_usable(self) -> bool:
@@ -260,6 +262,7 @@ class Session:
     async def _read_frames(self) -> None:
         try:
             while data := await self._reader.read(65536):
+                self.reads += 1
                 events = self._yamux.receive(data)
                 self._flush_soon()
                 for number, event in enumerate(events, 1):
@@ -311,6 +314,16 @@ class Session:
         while not self.closed:
             await asyncio.sleep(PING_INTERVAL)
             await self._require_pong(PING_TIMEOUT)
+
+    def stop_pinging(self) -> None:
+        """Leave it to a stream with heartbeats of its own to notice a dead connection."""
+        self._pinging.cancel()
+
+    def abort(self) -> None:
+        """End the session at once; what the connection cannot take now is lost."""
+        self._flush()
+        self._writer.transport.abort()
+        self._close_all()
 
     def check_liveness(self) -> None:
         """Close the session soon, unless the other side proves to be alive."""

@@ -31,8 +31,8 @@ _BURST_SECONDS = 10
 _LONGEST_WAIT = 60
 """Maximum retry delay that is sent to clients, in seconds."""
 _EXCEEDED = METRICS.counter("rpc.rate_limit.exceeded")
-_EXEMPT_PREFIXES = ("Status.",)
-"""The methods with which servers and operators find out a server's status."""
+_EXEMPT_PREFIXES = ("Status.", "Membership.Report")
+"""The methods with which a server's status is found out, and the one on which agents without gossip depend."""
 
 
 HasAccess = Callable[[str], bool]

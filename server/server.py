@@ -18,6 +18,7 @@ import msgspec
 from eventloop.tasks import Tasks
 from gossip.consul import (
     NAMESPACES_TAG,
+    SERVER_ROLE,
     ServerInfo,
     check_admission,
     find_log_format,
@@ -25,12 +26,13 @@ from gossip.consul import (
     parse_server,
     server_tags,
 )
-from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
+from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status, UserEvent
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
+from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import check_receiver
 from model.durable_files import sync_directory
 from model.errors import FORWARDED, NoLeader, NoPathToDatacenter, RpcError
@@ -41,6 +43,7 @@ from model.store.row_keys import (
     CoordinateKey,
 )
 from model.store.watches import Watch
+from model.structs.base import Empty
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.structs.peering import StreamStatus
@@ -51,6 +54,7 @@ from rpc.grpc.server import GrpcServer
 from rpc.listener import MAX_REQUEST, Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.pool import Pool
+from rpc.session import Stream
 from server.acl.agent_offers import AutoConfigOffer, AutoEncryptOffer, JoinOffer
 from server.acl.remote import RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY, Resolver
@@ -58,10 +62,13 @@ from server.autopilot.health import Autopilot
 from server.bootstrap import Bootstrap
 from server.certificate_authority.authority import CertificateAuthority
 from server.changes.history import ChangeHistory
+from server.compat.older_servers import find_older_servers
 from server.endpoints.acl.removals import REMOVED, query_removal
 from server.endpoints.grpc.peering import peering_calls
 from server.endpoints.grpc.subscribe import MAX_CALLS, subscription_methods
 from server.endpoints.loader import load_endpoints
+from server.endpoints.membership.calls import query_servers
+from server.endpoints.membership.streams import AgentStreams
 from server.endpoints.operator import snapshot
 from server.endpoints.operator.rate_limits import EntryWatch
 from server.endpoints.operator.recovery import log_outages
@@ -70,8 +77,10 @@ from server.endpoints.views.streams import Read, ViewStreams, Write
 from server.failed_commands import FailedCommands
 from server.fsm import Fsm
 from server.leader.loop import LeaderLoop
+from server.membership.attachment_table import AttachmentTable
+from server.membership.pools import GossipPools
+from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
-from server.pools import GossipPools
 from server.query.context import ServerMember
 from server.query.dispatch import MAX_DATACENTERS, dispatch
 from server.query.reader import Reader
@@ -129,6 +138,9 @@ class Server(GossipPools):
         self.acl = self._create_resolver()
         self.reader = Reader(self)
         self.views = ViewStreams(self)
+        self.segments = SegmentPools()
+        self.attachments = AttachmentTable(time.monotonic, (config.lan or PoolOptions()).timing.reap_failed)
+        self.agent_streams = AgentStreams(self, self.lan_servers)
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()
         self.entry_edits = asyncio.Lock()
@@ -169,6 +181,7 @@ class Server(GossipPools):
             GrpcServer({**subscription_methods(self, self.views.sources), **peering_calls(self)}, MAX_CALLS),
         )
         self.listener.serve_views = self._serve_views
+        self.listener.serve_attachment = self._serve_attachment
         self.rpc_port = config.rpc_port
         self._gossip: Gossip | None = None
         self.wan: WanPool | None = None
@@ -205,6 +218,8 @@ class Server(GossipPools):
         advertise_wan = config.wan.advertise if config.wan is not None else ""
         self.rpc_port = await self.listener.start(config.bind, config.rpc_port, config.advertise, advertise_wan)
         try:
+            for bind in {segment.bind for segment in config.segments if segment.rpc_listener}:
+                await self.listener.start(bind, self.rpc_port)
             await self._start_raft()
             self._serving.set()
             if config.is_invited and await query_removal(self, config.node_id, self.other_servers()):
@@ -219,6 +234,7 @@ class Server(GossipPools):
         self._bootstrap = Bootstrap(self.raft, config.bootstrap_expect, self, self.servers)
         self._bootstrap.check()
         self.spawn("watching for a lost quorum", lambda: log_outages(self))
+        self.agent_streams.start(self.spawn)
         if self.peering_enabled:
             self.spawn("serving peers", lambda: serve_peers(self))
 
@@ -247,7 +263,7 @@ class Server(GossipPools):
         if self.traffic is not None:
             self.fsm.keep_history(ChangeHistory(time.time, lambda: self.raft.staleness < MAX_CHANGE_DELAY))
         self.set_snapshot_timing(config.snapshots)
-        self._leader_loop = LeaderLoop(self, self._raft, self.lan_members)
+        self._leader_loop = LeaderLoop(self, self._raft, self.resolve_member)
         self._raft.on_leadership(self._leader_loop.on_leadership_change)
         self._raft.on_leader_change(self._on_leader_change)
         await self._recover_or_start(self._raft)
@@ -302,9 +318,12 @@ class Server(GossipPools):
             self.listener.gossip = gossip_handlers(self.wan.gossip)
             wan_port = await self.wan.start()
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
-        settings = options.settings(
-            config.node_name, config.advertise, config.gossip_port, self._gossip_tags(wan_port), self._check_admission
-        )
+        tags, admit = self._gossip_tags(wan_port), functools.partial(self._check_admission, "")
+        settings = options.settings(config.node_name, config.advertise, config.gossip_port, tags, admit)
+        self.segments.create(config.segments, settings, self._check_admission, directory, options.rejoin_after_leave)
+        for pool in self.segments.pools.values():  # First, as other servers ask for them once they see this one.
+            pool.on_event(self._on_segment_event)
+            await pool.start()
         snapshot_path = directory / "local.snapshot" if directory else None
         self._gossip = Gossip(settings, options.bind or config.bind, snapshot_path, options.rejoin_after_leave)
         self._gossip.on_event(self._on_gossip_event)
@@ -312,7 +331,10 @@ class Server(GossipPools):
         if self._leader_loop is not None:  # A single server may lead already, and have a new address.
             self._leader_loop.on_member_event(MemberEvent(EventKind.JOIN, self._gossip.local))
         self.spawn("rejoining the pool", self._rejoin)
-        self.spawn("advertising namespaces", lambda: self._advertise_namespaces(self._gossip_tags(wan_port)))
+        self.spawn("advertising namespaces", lambda: self._advertise_namespaces(tags))
+        if config.segments:
+            ask = functools.partial(self.forward, "Status.Segments", Empty())
+            self.spawn("joining the segments", lambda: self.segments.join_servers_forever(self.servers, ask))
 
     @property
     def has_namespaces(self) -> bool:
@@ -327,14 +349,21 @@ class Server(GossipPools):
             store.namespaces.get("", watch)
             if store.namespaces.enabled != is_advertised:
                 is_advertised = store.namespaces.enabled
-                self.gossip.set_tags({**tags, NAMESPACES_TAG: "1"} if is_advertised else tags)
+                for segment, pool in self.lan_pools.items():
+                    pool.set_tags({**tags, "segment": segment} | ({NAMESPACES_TAG: "1"} if is_advertised else {}))
             await watch.until_fired(store.watches)
 
-    def _check_admission(self, member: Member) -> str:
-        return check_admission(self.node_name, self.config.node_id, self.datacenter, member, self.config.advertise)
+    def _check_admission(self, segment: str, member: Member) -> str:
+        config = self.config
+        is_new = segment and not self.fsm.store.catalog.has_node(member.name) and parse_server(member) is None
+        if is_new and (older := find_older_servers(self, LogFormat.RELEASE_0_8)):  # Their leader would remove it.
+            return (
+                f"Member '{member.name}' is in a segment, which needs newer servers: upgrade {', '.join(older)} first"
+            )
+        return check_admission(self.node_name, config.node_id, self.datacenter, member, config.advertise, segment)
 
     async def _rejoin(self) -> None:
-        await self.gossip.rejoin()
+        await asyncio.gather(*(pool.rejoin() for pool in self.lan_pools.values()))
 
     def spawn(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         """Run `run()` until it is done or this server stops; restart it when it fails."""
@@ -353,8 +382,8 @@ class Server(GossipPools):
         await self._tasks.close()
         if self.wan is not None:
             await self.wan.stop()
-        if self._gossip is not None and self._gossip.is_started:
-            await self._gossip.stop()
+        for pool in (self.lan_pools or self.segments.started).values():
+            await pool.stop()
         if "credentials" in vars(self):
             await self.credentials.close()
         await self.listener.stop()
@@ -385,7 +414,7 @@ class Server(GossipPools):
             except (RaftError, ConfigurationError) as error:
                 log.warning("failed to transfer leadership: %s", error)
         pools = [self.wan.leave()] if self.wan is not None else []
-        await asyncio.gather(*pools, self.gossip.leave())
+        await asyncio.gather(*pools, *(pool.leave() for pool in self.lan_pools.values()))
         deadline = time.monotonic() + 5.0
         while others and time.monotonic() < deadline:
             if self.config.node_id not in {server.id for server in raft.servers}:
@@ -423,7 +452,16 @@ class Server(GossipPools):
 
     # Gossip
 
+    def _on_segment_event(self, event: Event) -> None:
+        if isinstance(event, MemberEvent):
+            member, segment = event.member, event.member.tags.get("segment")
+            log.info("serf: %s: %s %s segment=%s", event.kind.value, member.name, member.address, segment)
+            if self._leader_loop is not None and member.tags.get("role") != SERVER_ROLE:
+                self._leader_loop.on_member_event(event)
+
     def _on_gossip_event(self, event: Event) -> None:
+        if isinstance(event, UserEvent):
+            self.agent_streams.on_user_event(event)
         if not isinstance(event, MemberEvent):
             return
         log.info("serf: %s: %s %s", event.kind.value, event.member.name, event.member.address)
@@ -434,6 +472,9 @@ class Server(GossipPools):
             return
         if server is not None and event.kind is EventKind.FAILED:
             self.pool.check_liveness(server.address)
+        if server is not None:
+            self.segments.on_server_event()
+            self.agent_streams.on_server_event()
         if self.wan is not None:
             self.wan.on_lan_event(event)
         self._update_older_servers(event)
@@ -462,6 +503,10 @@ class Server(GossipPools):
     async def _serve_views(self, read: Read, write: Write, client: str) -> None:
         await self._serving.wait()
         await self.views.serve(read, write, client)
+
+    async def _serve_attachment(self, stream: Stream, client: str, on_admission: Callable[[], None]) -> None:
+        await self._serving.wait()
+        await self.agent_streams.serve(stream, client, on_admission)
 
     async def _wait_until_serving(self) -> None:
         """Hold calls that arrive between opening the port and reading the disk. Raises RpcError."""
@@ -598,13 +643,6 @@ class Server(GossipPools):
         """Return `ip:port` of servers with the state of a cluster, while this one is new and not yet a member."""
         return self._bootstrap.survivors if self._bootstrap is not None else []
 
-    async def fire_event(self, name: str, payload: bytes) -> None:
-        """Broadcast a user event."""
-        try:
-            self.gossip.fire(f"consul:event:{name}", payload)
-        except ValueError as error:
-            raise RpcError(f"error broadcasting event: {error}") from None
-
     # For the agent
 
     @property
@@ -619,8 +657,15 @@ class Server(GossipPools):
         self.pool.call_timeout = call_timeout
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
-        """Send a query to all members of the datacenter's pool or to some; return the responses by member."""
-        return await self.gossip.query(name, payload, members)
+        """Send a query to all members of the datacenter or to some; return the responses by member."""
+        by_gossip, attached = await asyncio.gather(
+            self.query_pools(name, payload, members), query_servers(self, name, payload, members)
+        )
+        return attached | by_gossip
+
+    async def query_attached(self, name: str, payload: bytes, members: Collection[str] | None) -> dict[str, bytes]:
+        """The same for the agents that are attached to this server."""
+        return await self.agent_streams.query(name, payload, members)
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics in the format of `consul info`."""

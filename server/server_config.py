@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from gossip.options import PoolOptions
+from gossip.options import PoolOptions, SegmentOptions
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from rpc.security import Security
 from server.acl.settings import AclSettings
@@ -43,6 +43,7 @@ class ServerConfig:
     wan_port: int = -1
     lan: PoolOptions | None = None
     wan: PoolOptions | None = None
+    segments: tuple[SegmentOptions, ...] = ()
     data_dir: Path | None = None
     use_consul_data: bool = False
     is_invited: bool = False

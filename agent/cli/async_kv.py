@@ -9,6 +9,7 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, ApiResponse, blocking_params, status_error
 from kv.client import LockError
 from model.go.json import from_json
+from model.membership import LEASE_HEADER
 from model.structs.kv import DirEntry
 
 RETRY_INTERVAL = 1.0
@@ -25,6 +26,7 @@ class HttpKv:
     def __init__(self, api: ApiClient, retries: int = 0) -> None:
         self._api = api
         self._retries = retries
+        self.lease = 0.0
 
     async def _request(
         self, method: str, path: str, params: dict[str, Any], body: bytes | None = None, allow_missing: bool = False
@@ -57,7 +59,10 @@ class HttpKv:
     async def create_session(self, name: str, ttl: str) -> str:
         """Create a session and return its ID."""
         body = json.dumps({"Name": name, "TTL": ttl}).encode()
-        return str(_decode(await self._request("PUT", "/v1/session/create", {}, body))["ID"])
+        response = await self._request("PUT", "/v1/session/create", {}, body)
+        lease = response.head.get(LEASE_HEADER) or ""
+        self.lease = float(lease) if lease.isdecimal() else 0.0
+        return str(_decode(response)["ID"])
 
     async def renew_session(self, session: str) -> bool:
         """Renew a session's TTL; returns False if the session does not exist."""

@@ -1,20 +1,25 @@
-"""`Client`: an agent that is not a server. It finds the servers by gossip and calls them over pooled connections."""
+"""`Client`: an agent that is not a server. It finds the servers by gossip, or attaches to one, and calls them."""
 
 import asyncio
 import logging
 import math
 import random
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
+from agent.cluster.attachment.driver import Attachment
+from agent.cluster.attachment.pool import RelayingPool
+from agent.cluster.attachment.targets import to_server_address
 from agent.cluster.stale_reads import StaleReads
 from agent.cluster.views.reads import ViewReads
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
+from gossip.attached_members import compose_member
 from gossip.consul import (
     NAMESPACES_TAG,
     check_admission,
@@ -30,9 +35,10 @@ from model.codec.wire import Wire
 from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import check_receiver
 from model.errors import FORWARDED, NoServers, RateLimited, RpcError
+from model.go.text import go_quote
+from model.membership import ALL_SEGMENTS
 from model.metrics import METRICS
 from model.structs.base import Query
-from model.structs.coordinate import CoordinateVector
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
@@ -66,7 +72,8 @@ class ClientConfig:
     """A client agent's settings.
 
     If `data_dir` is None, nothing is stored on disk. With `remember`, stale reads are answered from the last replies
-    while no server is reachable. Without `has_views`, every blocking query goes to a server.
+    while no server is reachable. Without `has_views`, every blocking query goes to a server. Without `has_gossip`, the
+    agent attaches with its `token` to a server, by default at `server_port`.
     """
 
     node_name: str
@@ -77,6 +84,10 @@ class ClientConfig:
     advertise: str = "127.0.0.1"
     gossip_port: int = 8301
     lan: PoolOptions | None = None
+    segment: str = ""
+    has_gossip: bool = True
+    server_port: int = 8300
+    token: Callable[[], str] = lambda: ""
     reconnect: str = ""
     data_dir: Path | None = None
     fast: bool = False
@@ -100,17 +111,12 @@ class Client(SubscribingCaller):
         self.node_name = config.node_name
         self.router = Router(random.Random())
         self.dialer = Dialer(config.bind if config.bind.startswith("127.") else "", config.security)
-        self.pool = Pool(self.dialer)
+        self.pool = Pool(self.dialer) if config.has_gossip else RelayingPool(self.dialer, self.router)
         self._stale = StaleReads(self.router, self.pool.call, config.hold_timeout, config.remember)
         self.store_reply = self._stale.store_reply
         self.views = ViewReads(self)
-        tags = client_tags(config.node_id, config.datacenter, config.build, config.reconnect)
-        options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
-        settings = options.settings(
-            config.node_name, config.advertise, config.gossip_port, {**tags, **config.extra_tags}, self._admit
-        )
-        snapshot = config.data_dir / "serf" / "local.snapshot" if config.data_dir else None
-        self.gossip = Gossip(settings, options.bind or config.bind, snapshot, options.rejoin_after_leave)
+        self.gossip = self._create_membership()
+        self.lan_pools = {} if isinstance(self.gossip, Attachment) else {config.segment: self.gossip}
         self.gossip.on_event(self._on_gossip)
         self.limit_calls(config.rate, config.burst)
         self.last_write = -math.inf
@@ -120,14 +126,30 @@ class Client(SubscribingCaller):
         self._stopped = False
         self._tasks = Tasks(log)
 
+    def _create_membership(self) -> Gossip | Attachment:
+        config = self.config
+        tags = client_tags(config.node_id, config.datacenter, config.build, config.reconnect)
+        tags |= {"segment": config.segment, **config.extra_tags}
+        if not config.has_gossip:
+            member = compose_member(config.node_name, config.node_id.lower(), config.advertise, config.datacenter, tags)
+            return Attachment(member, self.pool, self.router, config.token)
+        options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
+        settings = options.settings(config.node_name, config.advertise, config.gossip_port, tags, self._admit)
+        snapshot = config.data_dir / "serf" / "local.snapshot" if config.data_dir else None
+        return Gossip(settings, options.bind or config.bind, snapshot, options.rejoin_after_leave)
+
     def _admit(self, member: Member) -> str:
-        return check_admission(self.node_name, self.config.node_id, self.datacenter, member, self.config.advertise)
+        config = self.config
+        return check_admission(
+            self.node_name, config.node_id, self.datacenter, member, config.advertise, config.segment
+        )
 
     async def start(self) -> None:
         """Start gossip and rejoin the pool. Raises OSError when the port is in use."""
-        await self.gossip.start()
+        for pool in self.lan_pools.values():
+            await pool.start()
+            self._tasks.run("rejoining the cluster", pool.rejoin())
         self._started = True
-        self._tasks.run("rejoining the cluster", self.gossip.rejoin())
 
     async def stop(self) -> None:
         """Stop without leaving."""
@@ -141,8 +163,11 @@ class Client(SubscribingCaller):
         await self.pool.close()
 
     async def leave(self) -> None:
-        """Leave the pool."""
-        await self.gossip.leave()
+        """Leave the datacenter."""
+        if isinstance(self.gossip, Attachment):
+            await self.gossip.leave(self.call_servers)
+        else:
+            await self.gossip.leave()
 
     def assume_namespaces(self) -> None:
         """Take namespaces as enabled until the first server's tags are known."""
@@ -158,6 +183,8 @@ class Client(SubscribingCaller):
                 self.pool.check_liveness(server.address)
             if alive := [member for member in self.gossip.servers() if member.status is Status.ALIVE]:
                 self.has_namespaces = any(NAMESPACES_TAG in member.tags for member in alive)
+            if not self.config.has_gossip:
+                return  # Its only server is the one that it is attached to.
             self.pool.older_servers = list_older_addresses(self.gossip.servers())
             servers = filter(None, map(parse_server, self.gossip.servers()))
             self.router.update(
@@ -179,6 +206,8 @@ class Client(SubscribingCaller):
         if self._bucket is not None and not self._bucket.try_acquire(time.monotonic()):
             _EXCEEDED.add()
             raise RateLimited()
+        if isinstance(self.gossip, Attachment):
+            args = await self.gossip.prepare_call(method, args, self.config.hold_timeout)
         if isinstance(args, Query):
             return await self.views.call(method, args, finish)
         return await self.call_servers(method, args, finish)
@@ -208,6 +237,8 @@ class Client(SubscribingCaller):
         deadline = loop.time() + hold
         is_read = isinstance(args, Query)
         while True:
+            if isinstance(self.gossip, Attachment):
+                await self.gossip.wait_for_connection(deadline - loop.time())
             address = self.router.pick(loop.time())
             if address is not None and not is_read:
                 check_receiver(args, partial(self._find_log_format, address))
@@ -223,12 +254,16 @@ class Client(SubscribingCaller):
             except (RpcError, ConnectionError) as error:
                 if address is not None and not isinstance(error, RpcError):
                     self.router.mark_failed(address)
+                    if not self.config.has_gossip and isinstance(args, Query) and args.min_query_index:
+                        deadline = loop.time() + hold  # It has been blocking. Its retry has no index.
                 if loop.time() >= deadline or not is_retryable(error, is_read):
                     raise _to_rpc_error(error) from None
                 args = reset_index(args, error)
             await pause_before_retry(hold / 16 * random.random(), deadline - loop.time())
 
     def _find_log_format(self, address: str) -> int | None:
+        if isinstance(self.gossip, Attachment):
+            return self.gossip.log_format
         return find_log_format(self.gossip.servers(), address)
 
     async def _stale_call(self, method: str, args: Query, finish: Finish | None, is_retry: bool) -> Any:
@@ -255,8 +290,16 @@ class Client(SubscribingCaller):
         self.pool.call_timeout = call_timeout
 
     async def join(self, addresses: list[str]) -> int:
-        """Join the pool at these addresses. Raises JoinError."""
+        """Join the pool, or attach to a server, at these addresses. Raises JoinError."""
+        if not (config := self.config).has_gossip:
+            addresses = [to_server_address(item, config.server_port, config.gossip_port) for item in addresses]
         return await self.gossip.join(addresses)
+
+    async def lan_members(self, segment: str = ALL_SEGMENTS) -> list[Member]:
+        """Return the members of this agent's segment; without gossip, itself and the servers. Raises RpcError."""
+        if segment not in ("", ALL_SEGMENTS, self.config.segment):
+            raise RpcError(f"segment {go_quote(segment)} not found: a client knows only its own")
+        return await self.gossip.list_members()
 
     def wan_members(self) -> list[Member]:
         """Return an empty list: a client is not in the WAN pool."""
@@ -268,19 +311,11 @@ class Client(SubscribingCaller):
 
     def force_leave(self, name: str, prune: bool = False, wan: bool = False) -> bool:
         """Mark a failed member as left; False when no member has that name."""
-        return not wan and self.gossip.force_leave(name, prune)
-
-    @property
-    def coordinate(self) -> CoordinateVector | None:
-        """The network coordinate of this agent; None while coordinates are disabled."""
-        coordinate = self.gossip.core.coordinate()
-        if coordinate is None:
-            return None
-        return CoordinateVector(coordinate.adjustment, coordinate.error, coordinate.height, list(coordinate.vector))
+        return not wan and any(pool.force_leave(name, prune) for pool in self.lan_pools.values())
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics in the form of `consul info`."""
         return {
             "consul": {"acl": "disabled", "known_servers": str(len(self.router.servers)), "server": "false"},
-            "serf_lan": self.gossip.stats(),
+            "serf_lan" if self.config.has_gossip else "attachment": self.gossip.stats(),
         }

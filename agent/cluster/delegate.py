@@ -1,11 +1,13 @@
 """`Delegate`: the agent's interface to the cluster, whether it is a server or a client."""
 
+from collections.abc import Mapping
 from typing import IO, Any, Protocol
 
+from agent.cluster.attachment.driver import Attachment
 from gossip.core import Member
 from gossip.driver import Gossip
 from model.codec.wire import Wire
-from model.structs.coordinate import CoordinateVector
+from model.membership import ALL_SEGMENTS
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.caller import Caller, Finish
 from rpc.pool import Pool
@@ -21,16 +23,19 @@ class Delegate(Caller, Protocol):
         """
 
     @property
-    def coordinate(self) -> CoordinateVector | None:
-        """The network coordinate of this agent; None while coordinates are disabled."""
-
-    @property
     def has_namespaces(self) -> bool:
         """Whether namespaces are enabled, by this server's state or by the servers' gossip tags."""
 
     @property
-    def gossip(self) -> Gossip:
-        """This agent's membership in the datacenter's gossip pool."""
+    def gossip(self) -> Gossip | Attachment:
+        """This agent's membership of the datacenter: its gossip pool (a server's default one), or what replaces it."""
+
+    @property
+    def lan_pools(self) -> Mapping[str, Gossip]:
+        """The datacenter's gossip pools that this agent is in, by segment; its own is the first."""
+
+    async def lan_members(self, segment: str = ALL_SEGMENTS) -> list[Member]:
+        """Return the members that this agent knows, by name; only a server knows all. Raises RpcError."""
 
     def wan_members(self) -> list[Member]:
         """Return the members of the WAN pool, by name; none on a client."""

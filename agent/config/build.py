@@ -25,6 +25,7 @@ from agent.config.stanzas.gossip import read_gossip_config
 from agent.config.stanzas.limits import read_limits as connection_limits
 from agent.config.stanzas.limits import read_unix_sockets
 from agent.config.stanzas.metrics_proxy import read_metrics_proxy
+from agent.config.stanzas.segments import read_segments
 from agent.config.stanzas.tls import locate_server_certificate, read_auto_encrypt, read_tls_settings
 from agent.config.template import is_template
 from agent.config.validation import check_config
@@ -88,7 +89,9 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         recursors=_parse_recursors(read.strings("recursors")),
         node_meta={str(key): str(value) for key, value in read.mapping("node_meta").items()},
         locality=_read_locality(read.section("locality")),
-        gossip=read_gossip_config(read, dev, server, tagged["wan"]),
+        gossip=read_gossip_config(
+            read, dev, server, tagged["wan"], read_segments(read, server, bind, advertise, ports)
+        ),
         protocol=read.number("protocol", 2),
         raft_protocol=read.number("raft_protocol", 3),
         ui=ui.flag("enabled", dev or bool(ui.string("dir"))),

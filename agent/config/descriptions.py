@@ -64,7 +64,6 @@ KEYS: dict[str, tuple[object, str]] = {
         ),
         _INTERNAL,
     ),
-    **{f"segments.{name}": _ENTERPRISE for name in ("advertise", "bind", "name", "port", "rpc_listener")},
     "acl.default_policy": (
         "allow",
         "`allow` or `deny`: the policy for requests that match no rule. Also the default for intentions.",
@@ -458,6 +457,11 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "retry_interval": ("30s", "Time between attempts to join."),
     "retry_interval_wan": ("30s", "Time between attempts to join the WAN pool."),
+    "gossip": (
+        True,
+        "lictor only: if false, a client [opens no port](networks.md#agents-without-gossip), and keeps one connection "
+        "to a server of `retry_join`, at `ports.server`.",
+    ),
     "remember_servers": (
         False,
         "lictor only: stores the servers' addresses in `data_dir`, and adds them to `retry_join` at the next start.",
@@ -475,7 +479,12 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "retry_max_wan": (0, "Like `retry_max`, for the WAN pool."),
     "rpc.enable_streaming": (None, "`use_streaming_backend` decides, at each client agent."),
-    "segment": _ENTERPRISE,
+    "segment": ("", "The [network segment](networks.md#network-segments) of a client."),
+    "segments.advertise": (None, "A server's address in a segment. Default: its own `bind`, else `advertise_addr`."),
+    "segments.bind": (None, "The address at which a server listens for a segment. Default: `bind_addr`."),
+    "segments.name": (None, "The name of one of a server's segments. There can be 64, with 64 characters each."),
+    "segments.port": (None, "The gossip port of a segment on a server, for TCP and UDP. Required."),
+    "segments.rpc_listener": (False, "Also listens on `ports.server` at the segment's `bind`."),
     "serf_lan": (_BIND_ADDR, "Address for gossip in the datacenter."),
     "serf_lan_allowed_cidrs": ([], "Networks from which agents of the datacenter may join."),
     "serf_wan": (_BIND_ADDR, "Address for gossip between datacenters."),

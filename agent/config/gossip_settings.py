@@ -3,7 +3,7 @@
 import msgspec
 
 from gossip.core import WAN
-from gossip.options import PoolOptions
+from gossip.options import PoolOptions, SegmentOptions
 
 
 class GossipConfig(msgspec.Struct, frozen=True):
@@ -22,6 +22,11 @@ class GossipConfig(msgspec.Struct, frozen=True):
     by_gateways: bool = False
     primary_gateways: list[str] = []
     primary_gateways_interval: float = 30.0
+    is_enabled: bool = True
+    """False for a client that attaches to a server instead."""
+    segment: str = ""
+    segments: tuple[SegmentOptions, ...] = ()
+    """A client is in one network segment, and a server in the default one and in all of these."""
 
     @property
     def is_encrypted(self) -> bool:

@@ -33,7 +33,7 @@ SUPPORTED = frozenset(
         *("primary_gateways", "primary_gateways_interval", "serf_wan_allowed_cidrs", "start_join_wan"),
         *("acl", "acl_agent_master_token", "acl_agent_token", "acl_datacenter", "acl_default_policy"),
         *("acl_down_policy", "acl_enable_key_list_policy", "acl_master_token", "acl_replication_token", "acl_token"),
-        *("acl_ttl", "audit", "enable_acl_replication", "snapshot_agent"),
+        *("acl_ttl", "audit", "enable_acl_replication", "gossip", "segment", "segments", "snapshot_agent"),
         # Consul's internal settings, which files may contain but cannot change.
         *("ae_interval", "build_date", "check_deregister_interval_min", "check_reap_interval", "consul", "revision"),
         *("segment_limit", "segment_name_limit", "sync_coordinate_interval_min", "sync_coordinate_rate_target"),
@@ -47,7 +47,7 @@ KNOWN = SUPPORTED | frozenset(
     (
         *("acl_enable_token_replication", "cloud"),
         *("experiments", "license_path"),
-        *("partition", "raft_boltdb", "raft_logstore", "reporting", "segment", "segments", "xds"),
+        *("partition", "raft_boltdb", "raft_logstore", "reporting", "xds"),
     )
 )
 """Every key of Consul 1.16's files, and some of later versions. Those without support cause a warning."""

@@ -9,6 +9,7 @@ from agent.config.settings import Config, ConfigError
 from agent.config.settings_reader import SettingsReader
 from agent.config.sources import MergedSettings, merge_sources, read_sources
 from agent.config.stanzas.gossip import find_gossip_warnings
+from agent.config.stanzas.segments import find_segment_warnings
 from agent.config.validation import check_service, check_start
 from agent.config.warnings import collect_warnings
 
@@ -54,5 +55,6 @@ def _build_config(merged: MergedSettings, dev: bool) -> tuple[Config, list[str]]
     additional_warnings = [
         *collect_warnings(merged.values, config),
         *find_gossip_warnings(config.gossip, config.server),
+        *find_segment_warnings(config.gossip.segments, config.bind_addr),
     ]
     return config, [*merged.warnings, *additional_warnings]

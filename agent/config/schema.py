@@ -97,6 +97,7 @@ _TLS_INTERFACES = {
     "https": (*_TLS, "verify_outgoing"),
     "internal_rpc": (*_TLS, "ca_key_file", "verify_outgoing", "verify_server_hostname"),
 }
+SEGMENT: Stanza = dict.fromkeys(("name", "bind", "port", "advertise", "rpc_listener"), LEAF)
 _GOSSIP = (
     *("gossip_nodes", "gossip_interval", "probe_interval", "probe_timeout", "retransmit_mult", "suspicion_mult"),
 )
@@ -174,7 +175,7 @@ _NESTED_STANZAS: dict[str, KeyContent] = {
     "reporting": FREE,
     "rpc": {"enable_streaming": LEAF},
     "snapshot_agent": FREE,
-    "segments": dict.fromkeys(("name", "bind", "port", "advertise", "rpc_listener"), LEAF),
+    "segments": SEGMENT,
     "service": _SERVICE,
     "services": _SERVICE,
     "tagged_addresses": FREE,

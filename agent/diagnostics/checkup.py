@@ -13,8 +13,10 @@ from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
+from gossip.attached_members import has_gossip
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
+from model.errors import NoLeader
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.durations import SECOND, format_duration
 from model.namespaces import split_namespace
@@ -112,6 +114,7 @@ def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
 def diagnose(facts: Facts) -> list[Finding]:
     """Return the findings, in a fixed order of subjects."""
     is_alone = not any(row.status is Status.ALIVE and row.name != facts.node for row in facts.members)
+    lacks_pool = facts.joining.attached_to is not None or (is_alone and facts.joining.has_key_mismatch)
     return [
         *_check_agent(facts),
         *diagnose_joining(facts.joining, is_alone, facts.has_leader),
@@ -130,7 +133,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *security.diagnose_acls(facts.security, facts.node, facts.datacenter),
         *(_check_handshakes(facts) or security.diagnose_tls(facts.security, facts.is_server)),
         *security.diagnose_certificates(facts.certificates, facts.now),
-        *(() if is_alone and facts.joining.has_key_mismatch else security.diagnose_encryption(facts.security)),
+        *(() if lacks_pool else security.diagnose_encryption(facts.security)),
         *_check_proxy_code(facts),
         *security.diagnose_loopback(facts.loopback, facts.has_leader),
         *_check_versions(facts),
@@ -148,6 +151,8 @@ def _find_cause(facts: Facts) -> str:
     """Return a pointer to the finding that explains missing servers which are running; "" if there is none."""
     if facts.joining.name_conflict:
         return 'Fix the name first: see "joining".'
+    if facts.joining.attached_to == "" and NoLeader.TEXT not in facts.joining.failure:
+        return 'See "joining".'
     if facts.joining.has_key_mismatch:
         return 'Fix the gossip key first: see "joining".'
     return 'Fix TLS first: see "TLS".' if facts.tls_failures else ""
@@ -195,6 +200,9 @@ def _check_clients(facts: Facts) -> Iterator[Finding]:
     if failed := [row.name for row in facts.members if row.status is Status.FAILED and parse_server(row) is None]:
         advice = "Start them again, or use `lictor check` there. If one is gone for good: lictor force-leave NAME"
         yield Finding(Result.WARNING, "clients", f"not responding: {shorten(failed)}", advice)
+    attached = [row.name for row in facts.members if row.status is Status.ALIVE and not has_gossip(row)]
+    if attached and facts.is_server:
+        yield Finding(Result.OK, "clients", f"attached without gossip: {shorten(attached)}")
 
 
 def _check_clocks(facts: Facts) -> Iterator[Finding]:
@@ -228,7 +236,7 @@ def _check_ports(facts: Facts) -> Iterator[Finding]:
     if not facts.unreachable and facts.health_score > MAX_HEALTH_SCORE:
         text = "members respond over TCP, but many UDP packets get no response"
         yield Finding(Result.WARNING, "ports", text, "Allow UDP between all agents on port 8301.")
-    elif not facts.unreachable and facts.probed:
+    elif not facts.unreachable and facts.probed and facts.joining.attached_to is None:
         others = f"{facts.probed} other members respond" if facts.probed > 1 else "the other member responds"
         yield Finding(Result.OK, "ports", others)
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from agent.diagnostics.findings import Finding, Result, shorten
 from gossip.envelope import NOT_CONFIGURED, NOT_ENCRYPTED
 from gossip.keyring import NO_KEY_FITS
+from model.errors import AccessDenied, DuplicateAgent, NoLeader, classify
 
 KEY_PROCEDURE = "docs/members.md#gossip-keys"
 _KEY_MISMATCHES = {
@@ -37,6 +38,9 @@ class JoinFacts(NamedTuple):
     failure: str = ""
     name_conflict: str = ""
     absent: Mapping[str, str] = {}
+    attached_to: str | None = None
+    """The server of an agent without gossip, or ""; None for other agents."""
+    segment: str = ""
 
     @property
     def has_key_mismatch(self) -> bool:
@@ -47,7 +51,9 @@ class JoinFacts(NamedTuple):
 def diagnose_joining(facts: JoinFacts, is_alone: bool, has_leader: bool) -> Iterator[Finding]:
     """Return the findings; they are warnings as long as this agent is part of a working cluster."""
     result = Result.WARNING if has_leader and not is_alone else Result.FAULT
-    if facts.name_conflict:
+    if facts.attached_to is not None:
+        yield _diagnose_attachment(facts)
+    elif facts.name_conflict:
         text = f"the agent at {facts.name_conflict} has the same name"
         yield Finding(Result.FAULT, "joining", text, "Give each agent a unique name, with -node=NAME.")
     elif facts.has_key_mismatch:
@@ -61,6 +67,25 @@ def diagnose_joining(facts: JoinFacts, is_alone: bool, has_leader: bool) -> Iter
             "Check that `retry_join` names running agents of this datacenter, and that their gossip port (8301) is "
             "open for TCP and UDP."
         )
+        if facts.segment or "wrong segment" in reasons:
+            advice = "Check that `retry_join` has the servers' port for this agent's `segment`, open for TCP and UDP."
         yield Finding(result, "joining", f"cannot join {reasons}", advice)
     elif not is_alone:
-        yield Finding(Result.OK, "joining", "this agent has joined the gossip pool")
+        segment = facts.segment and f" of the segment {facts.segment}"
+        yield Finding(Result.OK, "joining", f"this agent has joined the gossip pool{segment}")
+
+
+def _diagnose_attachment(facts: JoinFacts) -> Finding:
+    if facts.attached_to:
+        return Finding(Result.OK, "joining", f"this agent has no gossip, and is attached to {facts.attached_to}")
+    match classify(facts.failure):
+        case AccessDenied():
+            advice = "Give the agent a token with node:write for its name: acl.tokens.agent."
+        case DuplicateAgent():
+            advice = "Stop the copy, and give it its own name and an empty data directory."
+        case NoLeader():
+            advice = "Use `lictor check` on a server."
+        case _:
+            advice = "Unless a server has refused it: check that `retry_join` leads to the servers' RPC port (8300)."
+    text = f"this agent has no gossip, and is attached to no server: {facts.failure or 'none has been tried yet'}"
+    return Finding(Result.FAULT, "joining", text, advice)

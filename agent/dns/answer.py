@@ -436,7 +436,7 @@ class Resolver:
             query_id_or_name=parsed.name,
             datacenter=parsed.datacenter,
             allow_stale=config.dns.allow_stale,
-            agent=QuerySource(node=config.node_name, datacenter=config.datacenter),
+            agent=QuerySource(node=config.node_name, datacenter=config.datacenter, segment=config.gossip.segment),
             source=QuerySource(ip=ask.client),
         )
         try:

@@ -27,6 +27,8 @@ def pick_free_ports(config: Config) -> Config:
         for_agents["serf_wan"] = listen_hosts(wan.bind or bind, wan.advertise or advertise)
     else:  # A client listens at neither, and expects its servers at the usual port.
         picked = {"server": Ports().server, "serf_wan": -1}
+        if not config.gossip.is_enabled:
+            for_agents, picked["serf_lan"] = {}, Ports().serf_lan
     for name, addresses in {**for_clients, **for_agents}.items():
         if getattr(config.ports, name) == 0:
             hosts = [host for host in addresses if not host.startswith("unix://")] or ["127.0.0.1"]

@@ -5,20 +5,23 @@ this with a gossip query that names the service; only addresses from the proxy's
 """
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
 from agent.checks.dial import DialError, dial
 from agent.cluster.delegate import Delegate
+from agent.cluster.join import has_servers
 from agent.proxies.handshakes import is_unresponsive, make_context, probe
 from agent.proxies.older_proxies import OlderProxies
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.udp_sockets import is_udp_port_open
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
 from agent.proxies.xds_server import XdsServer
-from gossip.core import QueryReceived, Status
+from gossip.core import Status
+from gossip.driver import Gossip
 from gossip.wire import GossipError
 from http_client.connection import Connection, connect_socket
 from http_client.response import ExchangeError
@@ -30,6 +33,7 @@ from mesh.snapshot.calls.shared_parts import TransparentSnapshot
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from mesh.snapshot.settings import Settings
 from model.codec.wire import WireError, pack, unpack
+from model.errors import RpcError
 from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
 from model.scoped_ids import ScopedID
@@ -77,15 +81,24 @@ class ProxyInspector:
         self._responding = 0
         self.older_proxies = OlderProxies()
 
-    async def collect(self, query: facts.ProxyQuery, nodes: Collection[str]) -> list[facts.ProxyReport]:
-        """Return the reports on a service's proxies on the given nodes; unresponsive agents are omitted.
+    async def collect(self, query: facts.ProxyQuery, args: ProxyReportsRequest) -> list[facts.ProxyReport]:
+        """Return the reports on a service's proxies on the nodes in `args`; unresponsive agents are omitted.
 
-        For nodes without an agent, such as Kubernetes Pods, any agent may be serving the proxies.
+        A server asks those outside this agent's pool. For nodes without an agent, such as Kubernetes Pods, any agent
+        may be serving the proxies.
         """
-        reports = await self.report(query)
-        gossip = self._delegate.gossip
-        agents = set(filter(gossip.is_alive, nodes))
-        if set(nodes) - agents - {report.node for report in reports}:
+        reports, nodes, gossip = await self.report(query), set(args.nodes or ()), self._delegate.gossip
+        agents = set(filter(gossip.is_alive, nodes)) if isinstance(gossip, Gossip) else {self._node}
+        if (others := nodes - agents - {report.node for report in reports}) and has_servers(gossip.servers()):
+            servers = [] if isinstance(gossip, Gossip) else [server.name for server in gossip.servers()]
+            names = [*servers, *sorted(others)]
+            with contextlib.suppress(RpcError):
+                reports += await self.collect_from(
+                    msgspec.structs.replace(args, nodes=names, endpoints=query.endpoints, called=query.called)
+                )
+        if not isinstance(gossip, Gossip):
+            return reports
+        if others - {report.node for report in reports}:
             members = [member.name for member in await gossip.list_members() if member.status is Status.ALIVE]
             agents = set([name for name in members if name != self._node][: facts.MAX_AGENTS])
         agents.discard(self._node)
@@ -103,18 +116,11 @@ class ProxyInspector:
             query = msgspec.structs.replace(query, skip=query.skip + 1)
         return reports
 
-    async def collect_from(
-        self, datacenter: str, service: str, nodes: Sequence[str], token: str, namespace: str = ""
-    ) -> list[facts.ProxyReport]:
-        """Return the reports about a service's proxies in another datacenter. Raises RpcError.
-
-        `namespace` is in named form: "" is the token's.
-        """
+    async def collect_from(self, args: ProxyReportsRequest) -> list[facts.ProxyReport]:
+        """Return the reports that a server collects, as in another datacenter. Raises RpcError."""
         reports: list[facts.ProxyReport] = []
         for skip in range(MAX_ROUNDS):
-            args = ProxyReportsRequest(
-                datacenter=datacenter, nodes=list(nodes), service=service, skip=skip, token=token, namespace=namespace
-            )
+            args = msgspec.structs.replace(args, skip=skip)
             reply: ProxyReportsResponse = await self._delegate.call("Internal.ProxyReports", args)
             pages = [_read_response(payload) for payload in reply.responses or ()]
             reports += [report for page in pages for report in page.reports or ()]
@@ -122,17 +128,17 @@ class ProxyInspector:
                 break
         return reports
 
-    async def respond(self, received: QueryReceived) -> None:
+    async def respond(self, payload: bytes, send: Callable[[bytes], None]) -> None:
         """Respond to another agent's query."""
         if self._responding >= MAX_RESPONDING:
             return
         self._responding += 1
         try:
-            query = unpack(facts.ProxyQuery, received.payload)
+            query = unpack(facts.ProxyQuery, payload)
             pages = list(_split_reports(await self.report(query)))
             if query.skip < len(pages):
                 response = facts.ProxyReports(more=query.skip + 1 < len(pages), reports=pages[query.skip])
-                self._delegate.gossip.respond(received, pack(response))
+                send(pack(response))
         except WireError as error:
             log.debug("cannot read a query about proxies: %s", error)
         finally:

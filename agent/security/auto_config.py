@@ -149,6 +149,8 @@ async def request_auto_config(
             jwt=read_intro_token(config),
             consul_token=secret,
             csr=request,
+            segment=config.gossip.segment,
+            no_gossip=not config.gossip.is_enabled,
         )
 
     reply = await call_until_reply(Dialer(), config, find_addresses, "AutoConfig.InitialConfiguration", make_args)

@@ -12,6 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+from agent.cluster.attachment.targets import to_server_address
 from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
 from agent.security.server_clock import ServerClock
@@ -59,6 +60,13 @@ class InitialCertificate(NamedTuple):
     roots: IndexedCARoots
     server_roots: list[str]
     verify_server_hostname: bool
+
+
+def find_rpc_address(config: Config, join_address: str) -> str:
+    """Return the RPC address for an entry of `retry_join`."""
+    if config.gossip.is_enabled:
+        return server_address(join_address, config.ports.server)
+    return to_server_address(join_address, config.ports.server, config.ports.serf_lan)
 
 
 def server_address(join_address: str, port: int, keep_port: bool = False) -> str:
@@ -113,7 +121,7 @@ async def request_first_certificate(config: Config, dialer: Dialer, token: Calla
 
     async def find_addresses() -> list[str]:
         join_addresses = await discover_addresses("LAN", config.retry_join)
-        return list(dict.fromkeys(server_address(address, config.ports.server) for address in join_addresses))
+        return list(dict.fromkeys(find_rpc_address(config, address) for address in join_addresses))
 
     def make_args() -> CASignRequest:
         nonlocal key

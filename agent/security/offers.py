@@ -31,12 +31,10 @@ def signing_offer(config: Config) -> AutoEncryptOffer | None:
     return AutoEncryptOffer(configured_roots(config), config.tls.verify_server_hostname)
 
 
-def auto_config_offer(
-    config: Config, gossip_key: Callable[[], bytes], join_addresses: Callable[[], list[str]]
-) -> AutoConfigOffer | None:
+def auto_config_offer(config: Config, gossip_key: Callable[[], bytes]) -> AutoConfigOffer | None:
     """Return the settings with which a server handles `auto_config` requests; None if that is disabled.
 
-    `gossip_key` returns the key of the datacenter's pool (b"": none), `join_addresses` the addresses to join.
+    `gossip_key` returns the key of the datacenter's pool (b"": none).
     """
     authorization = config.auto_config.authorization
     if authorization is None:
@@ -64,7 +62,6 @@ def auto_config_offer(
                     config.gossip.lan.verify_incoming,
                     config.gossip.lan.verify_outgoing,
                 ),
-                retry_join=join_addresses(),
             ),
             tls=AutoConfigTls(
                 cipher_suites=",".join(tls.cipher_suites),
@@ -78,9 +75,7 @@ def auto_config_offer(
     return AutoConfigOffer(method, tuple(authorization.assertions), configured_roots(config), settings)
 
 
-def join_offer(
-    config: Config, gossip_key: Callable[[], bytes], join_addresses: Callable[[], list[str]]
-) -> JoinOffer | None:
+def join_offer(config: Config, gossip_key: Callable[[], bytes]) -> JoinOffer | None:
     """Return what invited hosts get; None unless the server has all settings for that. Raises ConfigError."""
     has_tls = config.tls.internal_rpc.ca_key_file and config.auto_encrypt.allow_tls
     if not has_tls or not config.acl.enabled or not gossip_key():
@@ -94,7 +89,7 @@ def join_offer(
 
     authority = read_authority(config).certificate
     authorities = "".join(dict.fromkeys((authority, *configured_roots(config))))
-    return JoinOffer(authority, authorities, config.domain.rstrip("."), read_key, gossip_key, join_addresses)
+    return JoinOffer(authority, authorities, config.domain.rstrip("."), read_key, gossip_key)
 
 
 def _format_seconds(seconds: float) -> str:

@@ -157,7 +157,7 @@ class ClientAgent:
         self._long_poll.start()
         vector = CoordinateVector(0.0, 1.5, 1e-5, [0.0] * 8)
         self._reports = asyncio.create_task(
-            report_coordinates(self.client, "dc1", self.name, lambda: vector, lambda: self._count)
+            report_coordinates(self.client, "dc1", self.name, lambda: {"": vector}, lambda: self._count)
         )
 
     async def stop(self) -> None:

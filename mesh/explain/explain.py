@@ -28,6 +28,7 @@ from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
 from model.go.errors import format_address
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
+from model.membership import lacks_gossip
 from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService, ServiceRef
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
@@ -346,7 +347,8 @@ class _Destination(NamedTuple):
         for endpoint in self._list_endpoints(row):
             if endpoint in unreachable and row.service is not None:
                 text = f"The host of {self.call.source} cannot reach {row.service.id} at {endpoint}"
-                findings.fault("port-unreachable", f"{text}: {unreachable[endpoint]}")
+                kind = "host-closed" if lacks_gossip(row.checks or ()) else "port-unreachable"
+                findings.fault(kind, f"{text}: {unreachable[endpoint]}")
 
     def _check_sidecar(
         self,

@@ -112,6 +112,8 @@ ADVICE = {
     "peer-denies": "Allow it in the peer's cluster, with an intention that names the service and its Peer.",
     "peer-without-namespaces": "Enable namespaces in the peer's cluster, or call from the namespace default.",
     "peer-decides": "Run it in that cluster: lictor explain -source-peer=PEER SRC DST",
+    "no-gossip": "",
+    "host-closed": "Servers relay no calls: open or forward that port, and register an address that callers reach.",
     "port-unreachable": "Check for a firewall between the hosts, the sidecar's address, and whether it was drained.",
     "address-unusable": "Register it with an IP address or host name, and a port from 1 to 65535.",
     "service-not-listening": "Start the service, or correct its port.",

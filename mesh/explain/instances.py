@@ -22,11 +22,13 @@ from model.kinds import (
     WARNING,
     ServiceKind,
 )
+from model.membership import lacks_gossip
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta, ServiceRef
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
 
 Rows = Sequence[CheckServiceNode]
+_MAX_NODES = 5
 _MAX_OUTPUT = 200
 """Maximum characters of a check's output to show."""
 
@@ -89,6 +91,9 @@ def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, 
         if len(usable) < len(rows):
             text = f"{len(usable)} of {len(rows)} instances of {words} get traffic"
             findings.note("instances-left-out", text)
+        if nodes_without := sorted({row.node.node for row in usable if row.node and lacks_gossip(row.checks or ())}):
+            text = f"{words} runs at agents without gossip ({', '.join(nodes_without[:_MAX_NODES])})"
+            findings.note("no-gossip", f"{text}: it is healthy there even if callers cannot reach those hosts")
         if asleep := [row.service for row in usable if is_sleeping(row.checks)]:
             subject = words if len(asleep) == len(usable) else f"Part of {words}"
             wait = f"may wait {wake_timeout(asleep)}s longer than its timeouts say"

@@ -20,6 +20,7 @@ class AutoConfigRequest(Wire, frozen=True):
     node: str = ""
     partition: str = ""
     segment: str = ""
+    no_gossip: bool = False
 
 
 class AutoConfigTokens(Wire, frozen=True):
@@ -128,7 +129,9 @@ _ROOT = Message(
     private_key_bits=15,
 )
 _CERTIFICATE = Message(IssuedCert, serial_number=1, cert_pem=2, agent=6, agent_uri=7, valid_after=8, valid_before=9)
-_REQUEST = Message(AutoConfigRequest, datacenter=1, node=2, segment=4, jwt=5, consul_token=6, csr=7, partition=8)
+_REQUEST = Message(
+    AutoConfigRequest, datacenter=1, node=2, segment=4, jwt=5, consul_token=6, csr=7, partition=8, no_gossip=1000
+)
 _RESPONSE = Message(
     AutoConfigResponse,
     config=(1, _SETTINGS),

@@ -327,6 +327,8 @@ class ProxyReportsRequest(Query, frozen=True):
     nodes: list[str] | None = None
     service: str = ""
     skip: int = 0
+    endpoints: Annotated[list[str] | None, WIRE_OMIT] = None
+    called: Annotated[str, WIRE_OMIT] = ""
 
 
 class ProxyReportsResponse(Wire, frozen=True):

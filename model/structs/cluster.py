@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, Duration, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, Wire
 from model.go.time import GoTime
 from model.structs.base import Meta
 
@@ -10,7 +10,8 @@ from model.structs.base import Meta
 class Invitation(Wire, frozen=True):
     """An invitation without its secret. `max_uses` 0 is unlimited; clients may run the `services`.
 
-    With `replace`, a host may take the name and the services of one that is no longer a member.
+    With `replace`, a host may take the name and the services of one that is no longer a member. Its clients join
+    the network `segment`; with `no_gossip`, they never get the gossip key.
     """
 
     id: str = ""
@@ -20,6 +21,8 @@ class Invitation(Wire, frozen=True):
     max_uses: int = 0
     uses: int = 0
     replace: bool = False
+    segment: Annotated[str, OMIT, WIRE_OMIT] = ""
+    no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class InvitationRequest(Wire, frozen=True):
@@ -30,6 +33,8 @@ class InvitationRequest(Wire, frozen=True):
     ttl: Duration = 0
     max_uses: int = 0
     replace: bool = False
+    segment: Annotated[str, OMIT, WIRE_OMIT] = ""
+    no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
     datacenter: Annotated[str, HIDDEN] = ""
     token: Annotated[str, HIDDEN] = ""
 
@@ -95,10 +100,12 @@ class JoinRequest(Wire, frozen=True):
     node_id: str = ""
     new_datacenter: str = ""
     replication_secret: str = ""
+    no_gossip: Annotated[bool, WIRE_OMIT] = False
+    knows_segments: Annotated[bool, WIRE_OMIT] = False
 
 
 class JoinResponse(Wire, frozen=True):
-    """What a host needs to join. `servers` are gossip addresses; only servers get `authority_key`.
+    """What a host needs to join. `servers` are for `retry_join`; only servers get `authority_key`.
 
     `primary_servers` are addresses in the WAN pool, for a server of a secondary datacenter.
     """
@@ -109,6 +116,8 @@ class JoinResponse(Wire, frozen=True):
     authorities: str = ""
     authority_key: str = ""
     primary_servers: list[str] | None = None
+    segment: Annotated[str, OMIT, WIRE_OMIT] = ""
+    no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class HostStatusRequest(Wire, frozen=True):
@@ -119,6 +128,8 @@ class HostStatusRequest(Wire, frozen=True):
     node_id: str = ""
     address: str = ""
     agent_secret: str = ""
+    segment: Annotated[str, OMIT, WIRE_OMIT] = ""
+    no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 
 class HostStatus(Wire, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OMIT, Duration, OwnNamespace, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, OwnNamespace, Wire
 from model.structs.base import Meta, Query
 
 
@@ -45,6 +45,8 @@ class SessionSpecificRequest(Query, frozen=True):
     datacenter: str = ""
     session: str = ""
     session_id: str = ""
+    attached_node: Annotated[str, WIRE_OMIT] = ""
+    """The agent without gossip through which a renewal comes."""
 
 
 class IndexedSessions(Meta, frozen=True):

@@ -38,4 +38,3 @@ class JoinOffer(NamedTuple):
     domain: str
     read_key: Callable[[], str]
     gossip_key: Callable[[], bytes]
-    join_addresses: Callable[[], list[str]]

@@ -17,6 +17,7 @@ _MODULES = {
     ),
     "discovery": ("catalog", "coordinate", "health", "internal", "prepared_query"),
     "kv": ("history", "keys", "sessions", "txn"),
+    "membership": ("calls",),
     "mesh": (
         "config_documents",
         "config_entries",

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
@@ -15,6 +15,7 @@ from model.metrics import METRICS
 from server.compat import own_entries
 from server.leader import access
 from server.leader.acl_replication import AclReplication
+from server.leader.attachments import AttachmentTimeouts, load_attachments
 from server.leader.autopilot_loop import AutopilotLoop
 from server.leader.ca_upkeep import CaMaintenance
 from server.leader.configuration_replication import ConfigurationReplication
@@ -50,6 +51,7 @@ class LeaderTask(Protocol):
 
 LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "housekeeping": Housekeeping,
+    "timeouts of agents without gossip": AttachmentTimeouts,
     "removal of dead nodes": Reaper,
     "recovery of stashed rows": StashRecovery,
     "autopilot": AutopilotLoop,
@@ -67,12 +69,12 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
 
 
 class LeaderLoop:
-    """Owns the tasks of leadership. `members` lists the gossip pool."""
+    """Owns the tasks of leadership. `resolve` returns the member that counts after an event of one."""
 
-    def __init__(self, context: Context, raft: RaftNode, members: Callable[[], Awaitable[list[Member]]]) -> None:
+    def __init__(self, context: Context, raft: RaftNode, resolve: Callable[[Member], Member]) -> None:
         self._context = context
         self._raft = raft
-        self._members = members
+        self._resolve = resolve
         self._tasks = Tasks(log)
         self._task: asyncio.Task[None] | None = None
         self._events: asyncio.Queue[Member] = asyncio.Queue()
@@ -103,6 +105,7 @@ class LeaderLoop:
         if is_leader:
             log.info("cluster leadership acquired")
             self._events = asyncio.Queue()
+            self._context.attachments.on_change = self._events.put_nowait
             self._established, self._attempted = asyncio.Event(), asyncio.Event()
             self._task = self._tasks.keep("the leader's loop", self._run)
 
@@ -111,6 +114,7 @@ class LeaderLoop:
         if self._task is not None:
             self._task.cancel()
             self._task = None
+            self._context.attachments.clear()
 
     async def close(self) -> None:
         """Stop, and wait until the leader's tasks have ended."""
@@ -133,7 +137,7 @@ class LeaderLoop:
                 delay = RECONCILE_INTERVAL
                 try:
                     started = time.perf_counter()
-                    await reconciler.reconcile_all(await self._members())
+                    await reconciler.reconcile_all(await self._context.lan_members())
                     _RECONCILED.add((time.perf_counter() - started) * 1000.0)
                     self._established.set()
                 except (RaftError, RpcError) as error:
@@ -146,6 +150,7 @@ class LeaderLoop:
         started = time.perf_counter()
         await self._raft.barrier()
         _BARRIERS.add((time.perf_counter() - started) * 1000.0)
+        await load_attachments(self._context)
         # Before the first registration: these decide whether a service gets a virtual address.
         await Housekeeping(self._context).set_markers()
         await own_entries.record_existing(self._context)  # Nor may this server be registered as a later release yet.
@@ -173,7 +178,7 @@ class LeaderLoop:
                     members.append(await self._events.get())
             members += [self._events.get_nowait() for _ in range(min(BATCH_SIZE, self._events.qsize()))]
             try:
-                if not await reconciler.reconcile([*reconciler.pop_removals(), *members]):
+                if not await reconciler.reconcile([*reconciler.pop_removals(), *map(self._resolve, members)]):
                     return
             except RaftError as error:
                 log.warning("failed to reconcile members: %s", error)

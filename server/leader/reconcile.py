@@ -10,16 +10,20 @@ import math
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from operator import attrgetter
 
 import msgspec
 
+from eventloop.fairness import Slices
+from gossip.attached_members import has_gossip, select_own_tags
 from gossip.consul import SERVER_ROLE, ServerInfo, parse_server
 from gossip.core import Member, Status
 from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
-from model.errors import RpcError
+from model.errors import RpcError, UnknownMethod
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH
+from model.membership import SEGMENT_KEY, format_notes
 from model.names import NodeName
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
@@ -39,6 +43,7 @@ ALIVE_OUTPUT = "Agent alive and reachable"
 FAILED_OUTPUT = "Agent not live or unreachable"
 VERSION_KEY = "consul-version"
 """The node metadata with the version of Consul that the agent is compatible with."""
+_CHECK_STATE = attrgetter("status", "output", "notes")
 STATS_TIMEOUT = 2.0
 ADD_RETRY = 5.0
 ADD_ATTEMPTS = 8
@@ -52,7 +57,7 @@ A server that has just restarted has not seen all members yet.
 """
 
 
-def serf_check(node: str, alive: bool) -> HealthCheck:
+def serf_check(node: str, alive: bool, notes: str = "") -> HealthCheck:
     """Return the check by which the catalog shows whether a member is alive."""
     return HealthCheck(
         node=node,
@@ -60,8 +65,13 @@ def serf_check(node: str, alive: bool) -> HealthCheck:
         name="Serf Health Status",
         status=PASSING if alive else CRITICAL,
         output=ALIVE_OUTPUT if alive else FAILED_OUTPUT,
+        notes=notes,
         service_tags=None,
     )
+
+
+def _compose_notes(member: Member) -> str:
+    return "" if has_gossip(member) else format_notes(select_own_tags(member.tags))
 
 
 def consul_service(member: Member, server: ServerInfo) -> NodeService:
@@ -101,8 +111,8 @@ def missing_registration(store: Store, member: Member, datacenter: str) -> Regis
         instance is not None and (instance.service.port, instance.service.meta) == (service.port, service.meta)
     )
     same_node = node is not None and node.address == member.address and node.id == member.tags.get("id", "")
-    new_check = serf_check(member.name, alive)
-    same_check = check is not None and (check.status, check.output) == (new_check.status, new_check.output)
+    new_check = serf_check(member.name, alive, _compose_notes(member))
+    same_check = check is not None and _CHECK_STATE(check) == _CHECK_STATE(new_check)
     if same_node and same_check and same_service:
         return None
     if not alive and node is None:
@@ -221,10 +231,10 @@ class Reconciler:
         if (current is None or not current.disk) and await self._is_consul(server):
             await self._exclude(server, current is not None)
             return
-        if current is None and server.log_format < LogFormat.RELEASE_0_7 and self._context.fsm.store.namespaces.enabled:
+        if current is None and (feature := self._find_missing_feature(server)):
             if server.id not in self._excluded:
                 self._excluded.add(server.id)
-                log.warning("a server lacks namespaces and cannot take part in Raft, upgrade it: name=%s", server.name)
+                log.warning("a server lacks %s and cannot take part in Raft, upgrade it: name=%s", feature, server.name)
             return
         is_invited = current is None and self._context.join_offer is not None
         if is_invited and await query_removal(self._context, self._raft.id, [server.address]):
@@ -246,6 +256,14 @@ class Reconciler:
             await self._add(Server(server.id, server.address, is_voter))
         except ConfigurationError as error:
             log.info("cannot add a server to Raft yet: name=%s error=%s", server.name, error)
+
+    def _find_missing_feature(self, server: ServerInfo) -> str:
+        """Return a feature in use that a server's release lacks, or ""."""
+        if server.log_format < LogFormat.RELEASE_0_7 and self._context.fsm.store.namespaces.enabled:
+            return "namespaces"
+        if server.log_format < LogFormat.RELEASE_0_8 and (self._context.attachments or self._context.segments.pools):
+            return "network segments and agents without gossip"
+        return ""
 
     async def _replace_predecessor(self, member: Member) -> None:
         """Remove the node of an agent that came back without its data, and so with a new ID.
@@ -344,7 +362,9 @@ class Reconciler:
             return False
         if current is None or not stopped_agents.is_stopping(current):
             log.info("member stopped, keeping it for its proxies: member=%s", node)
-            check = msgspec.structs.replace(serf_check(node, alive=False), output=stopped_agents.STOPPED_OUTPUT)
+            check = msgspec.structs.replace(
+                serf_check(node, False, _compose_notes(member)), output=stopped_agents.STOPPED_OUTPUT
+            )
             request = RegisterRequest(
                 datacenter=self._context.datacenter,
                 node=node,
@@ -359,13 +379,36 @@ class Reconciler:
     async def reconcile_all(self, members: list[Member]) -> None:
         """Reconcile all members, and remove nodes that are no longer in the pool. Raises RaftError, RpcError."""
         await self.reconcile(members)
-        member_names = {NodeName(member.name) for member in members}
+        catalog, now, slices = self._context.fsm.store.catalog, self._clock(), Slices()
+        member_names, absent = {NodeName(member.name) for member in members}, {}
         self._ids = {name: node_id for name, node_id in self._ids.items() if name in member_names}
-        catalog, now = self._context.fsm.store.catalog, self._clock()
-        nodes = (node.node for node in catalog.nodes if NodeName(node.node) not in member_names)
-        self._absent = {node: self._absent.get(node, now) for node in nodes if catalog.check(node, SERF_HEALTH)}
+        for row in list(catalog.nodes):
+            if NodeName(row.node) not in member_names and catalog.check(row.node, SERF_HEALTH):
+                absent[row.node] = (row.meta or {}).get(SEGMENT_KEY, "")
+            if slices.is_over:
+                await slices.pause()
+        if unknown := set(absent.values()) - {"", *self._context.segments.pools}:
+            unknown = await self._find_segments_elsewhere(unknown)
+        self._absent = {node: self._absent.get(node, now) for node, segment in absent.items() if segment not in unknown}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:
                 log.info("deregistering member: member=%s reason=unknown", node)
                 request = DeregisterRequest(datacenter=self._context.datacenter, node=node)
                 await propose(self._context, CommandType.DEREGISTER, request)
+
+    async def _find_segments_elsewhere(self, segments: set[str]) -> set[str]:
+        """Return those of the segments that another server has or may have, as while they are added one by one."""
+        found: set[str] = set()
+        for server in self._context.server_members():
+            if server.status != "left" and server.name != self._context.node_name:
+                try:
+                    async with asyncio.timeout(STATS_TIMEOUT):
+                        reply = await self._context.forward("Status.Segments", Empty(), server.address)
+                    found |= segments.intersection(reply.by_name or ())
+                except UnknownMethod:
+                    continue
+                except (RpcError, OSError):
+                    found |= segments
+        if found:
+            log.warning("this leader cannot watch the nodes of segments that it lacks: segments=%s", sorted(found))
+        return found

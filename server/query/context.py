@@ -9,6 +9,7 @@ from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
 from model.compat.log_formats import CURRENT_FORMAT
+from model.membership import ALL_SEGMENTS
 from model.store.row_keys import (
     CoordinateKey,
 )
@@ -20,6 +21,8 @@ from server.acl.resolver import Resolver
 from server.autopilot.health import Autopilot
 from server.certificate_authority.authority import CertificateAuthority
 from server.fsm import Fsm
+from server.membership.attachment_table import AttachmentTable
+from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
@@ -258,8 +261,26 @@ class Context(Protocol):
     def server_members(self) -> list[ServerMember]:
         """Return the servers of this datacenter in the gossip pool."""
 
-    async def lan_members(self) -> list[Member]:
-        """Return all members of this datacenter's gossip pool."""
+    async def lan_members(self, segment: str = ALL_SEGMENTS) -> list[Member]:
+        """Return this datacenter's members, including those without gossip. Raises RpcError for an unknown segment."""
+
+    def find_in_pools(self, name: str) -> list[Member]:
+        """Return the gossip members with a name, from all segments."""
+
+    def join_addresses(self, segment: str = "", is_rpc: bool = False) -> list[str]:
+        """Return `ip:port` of the live servers in a segment, for gossip or RPC. Raises RpcError for an unknown one."""
+
+    @property
+    def segments(self) -> SegmentPools:
+        """The network segments besides the default one."""
+
+    @property
+    def attachments(self) -> AttachmentTable:
+        """The agents without gossip; filled while this server leads."""
+
+    @property
+    def management_secret(self) -> str:
+        """The token with which servers call each other; "" without ACLs."""
 
     def wan_members(self) -> list[Member]:
         """Return the members of the WAN pool: the servers of all datacenters."""
@@ -277,13 +298,16 @@ class Context(Protocol):
         """Mark a failed member as left in the gossip pool; False when no member has that name."""
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
-        """Send a query to all members of the datacenter's pool or to some; return the responses by member.
+        """Send a query to all members of the datacenter or to some; return the responses by member.
 
         Raises GossipError when it is too large.
         """
 
-    async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool) -> KeyReport:
-        """Query all members of the datacenter's pool (or of the WAN pool) for their gossip keys, or change them.
+    async def query_attached(self, name: str, payload: bytes, members: Collection[str] | None) -> dict[str, bytes]:
+        """The same for the agents that are attached to this server."""
+
+    async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool, segment: str = "") -> KeyReport:
+        """Query all members of a segment's pool (or of the WAN pool) for their gossip keys, or change them.
 
         Raises GossipError for a key that is too large for a query.
         """

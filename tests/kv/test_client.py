@@ -19,6 +19,7 @@ class Api:
 
     def __init__(self, server: FakeServer) -> None:
         self.server = server
+        self.lease = 0.0
 
     async def create_session(self, name: str, ttl: str) -> str:
         made: str = await self.server.call("Session.Apply", op="create", session=Session(node="n1", name=name, ttl=ttl))

@@ -8,6 +8,14 @@ import { maintenance } from "./maintenance.js";
 import { DEFAULT, enc, go, place } from "./place.js";
 import { emptyOrHidden } from "./rights.js";
 
+/** A tag for a node outside the default gossip pool; none for others. */
+function poolTags({ Checks: found, Meta: meta }) {
+  if (found?.some((check) => check.CheckID === "serfHealth" && check.Notes?.startsWith("Agent without gossip")))
+    return ["no gossip"];
+  const segment = meta?.["consul-network-segment"];
+  return segment ? [`segment ${segment}`] : [];
+}
+
 export function nodes(main, [name], signal) {
   if (name) return node(main, name, signal);
   const status = healthFilter();
@@ -27,10 +35,11 @@ export function nodes(main, [name], signal) {
           health: worst(row.Checks),
           reason: explainHealth(row.Checks).slice(0, 200),
           services: (row.Services || []).length,
+          pool: poolTags(row),
           meta: Object.entries(row.Meta || {}).flat(),
         })),
       keeps: (row) => status.fits(row.health),
-      told: (row) => [row.name, row.address, ...row.meta],
+      told: (row) => [row.name, row.address, ...row.pool, ...row.meta],
       row: (row) =>
         el(
           "li",
@@ -38,6 +47,7 @@ export function nodes(main, [name], signal) {
           state(row.health),
           el("span", { class: "name" }, link(`nodes/${enc(row.name)}`, row.name)),
           el("span", { class: "soft" }, row.address),
+          tags(row.pool),
           el("span", { class: "number soft" }, count(row.services, "service")),
           reason(row.reason),
         ),
@@ -97,6 +107,7 @@ function node(main, name, signal) {
           "p",
           { class: "line" },
           state(worst(found.Checks)),
+          tags(poolTags(found)),
           serf?.Status === "passing" ? null : el("button", { class: "danger", onclick: forget }, "Deregister"),
           maintenance({ node: name, address: found.Address }, found.Checks, say),
         ),

@@ -9,16 +9,19 @@ from agent.config.compat import locate_data_dir
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader
+from agent.config.stanzas.segments import read_own_segment
 from gossip.core import LAN, LOCAL, WAN, Timing
 from gossip.keyring import KEY_SIZES, KeyringError
-from gossip.options import Network, PoolOptions
+from gossip.options import Network, PoolOptions, SegmentOptions
 from gossip.serf.key_queries import decode_key
 
 BY_GATEWAYS = "enable_mesh_gateway_wan_federation"
 LAN_KEYRING, WAN_KEYRING = "serf/local.keyring", "serf/remote.keyring"
 
 
-def read_gossip_config(read: SettingsReader, dev: bool, server: bool, advertise: str) -> GossipConfig:
+def read_gossip_config(
+    read: SettingsReader, dev: bool, server: bool, advertise: str, segments: tuple[SegmentOptions, ...]
+) -> GossipConfig:
     """Read the settings of gossip; `advertise` is the address for other datacenters. Raises ConfigError."""
     key = _parse_key(read.string("encrypt"))
     data_dir = None if dev or read.flag("disable_keyring_file") else locate_data_dir(read.string("data_dir"))
@@ -58,6 +61,9 @@ def read_gossip_config(read: SettingsReader, dev: bool, server: bool, advertise:
         by_gateways=_uses_gateways(read, server, wan_join_addresses),
         primary_gateways=_read_primary_gateways(read, server),
         primary_gateways_interval=read.seconds("primary_gateways_interval") or 30.0,
+        is_enabled=read.flag("gossip", True),
+        segment=read_own_segment(read, server),
+        segments=segments,
     )
 
 
@@ -88,6 +94,9 @@ def _read_primary_gateways(read: SettingsReader, server: bool) -> list[str]:
 
 def find_gossip_warnings(gossip: GossipConfig, server: bool) -> list[str]:
     """Return warnings about a keyring on disk that overrides the configured key."""
+    if not gossip.is_enabled:
+        advice = "remove `encrypt` and data_dir/serf"
+        return [f"this agent has a gossip key, which gossip = false does not need: {advice}"] * gossip.is_encrypted
     warnings = []
     for name, options, is_used in (("LAN", gossip.lan, True), ("WAN", gossip.wan, server)):
         if is_used and options.key and options.keyring_file is not None and options.keyring_file.exists():

@@ -7,10 +7,12 @@ import logging
 
 import msgspec
 
+from gossip.attached_members import has_gossip
 from gossip.core import Member, Status
 from model.acl.identities import GLOBAL_MANAGEMENT_ID
 from model.commands import CommandType
-from model.errors import PermissionDenied, RpcError
+from model.compat.log_formats import LogFormat
+from model.errors import HostUnreachable, PermissionDenied, RpcError
 from model.go.errors import format_address
 from model.invitations import (
     NODE_NAME,
@@ -31,10 +33,12 @@ from model.structs.cluster import (
     ClusterAuthority,
     HostStatus,
     HostStatusRequest,
+    Invitation,
     JoinRequest,
     JoinResponse,
     SidecarTokenRequest,
 )
+from server.compat.older_servers import require_current_servers
 from server.endpoints.acl.host_tokens import create_host_token, delete_host_tokens
 from server.endpoints.acl.invitations import HOST_POLICY, authenticate, require_offer, require_usable, store_invitation
 from server.endpoints.acl.removals import delete_tombstones, is_removed
@@ -74,22 +78,35 @@ async def join(context: Context, args: JoinRequest) -> JoinResponse:
         raise RpcError(f"Node: must be {NODE_NAME_RULE}")
     if not is_uuid(args.agent_secret) or not is_uuid(args.user_secret) or args.agent_secret == args.user_secret:
         raise RpcError("AgentSecret, UserSecret: must be two different UUIDs")
-    reply = JoinResponse(servers=offer.join_addresses())
+    reply = _choose_pool(context, args, invitation)
     if _needs_replication(context, args):
         _check_secondary(context, args)
         reply = msgspec.structs.replace(reply, primary_servers=_list_wan_addresses(context, context.primary_datacenter))
     if args.dry_run:
         await confirm_leadership(context)
         await _check_admission(context, args)
-        await _check_ports(context, args)
+        if not reply.no_gossip:
+            await _check_ports(context, args)
         return reply
     key = await asyncio.to_thread(offer.read_key) if invitation.role == SERVER else ""
     await _admit(context, args)
-    gossip_key = base64.b64encode(offer.gossip_key()).decode()
+    gossip_key = "" if reply.no_gossip else base64.b64encode(offer.gossip_key()).decode()
     services = _list_services(context, args.node)
     return msgspec.structs.replace(
         reply, services=services, gossip_key=gossip_key, authorities=offer.authorities, authority_key=key
     )
+
+
+def _choose_pool(context: Context, args: JoinRequest, invitation: Invitation) -> JoinResponse:
+    """Return the part of the reply that says where a host joins. Raises RpcError."""
+    if (invitation.segment or invitation.no_gossip) and not args.knows_segments:
+        raise RpcError("this invitation needs lictor 0.8 or later on the host")
+    if no_gossip := args.no_gossip or invitation.no_gossip:
+        if args.role == SERVER:
+            raise RpcError("NoGossip: only for clients")
+        require_current_servers(context, "agents without gossip", LogFormat.RELEASE_0_8)
+    servers = context.join_addresses(invitation.segment, is_rpc=no_gossip)
+    return JoinResponse(servers=servers, segment="" if no_gossip else invitation.segment, no_gossip=no_gossip)
 
 
 def _needs_replication(context: Context, args: JoinRequest) -> bool:
@@ -166,8 +183,8 @@ async def _check_ports(context: Context, args: JoinRequest) -> None:
         raise RpcError(f"Ports: must be at most {MAX_PORTS}, from 1 to 65535")
     for port in args.ports or ():
         if not await _can_connect(address, port, DIAL_TIMEOUT):
-            raise RpcError(
-                f"server {context.node_name} cannot connect to this host at {format_address(address, port)}. Open "
+            raise HostUnreachable.with_text(
+                f"server {context.node_name} {HostUnreachable.TEXT} {format_address(address, port)}. Open "
                 f"port {port} in the firewall, or choose another address with -bind, or behind NAT with -advertise"
             )
 
@@ -236,7 +253,7 @@ def _user_token(args: JoinRequest, services: list[str], origin: str) -> ACLToken
 @write("Cluster.HostStatus")
 async def read_host_status(context: Context, args: HostStatusRequest) -> HostStatus:
     """Return whether a host that is set up still belongs to the cluster, and whether it is a copy of another."""
-    offer = require_offer(context)
+    require_offer(context)
     await confirm_leadership(context)  # A host that is not admitted sets its data aside.
     token = context.fsm.store.acl.token_by_secret(args.agent_secret)
     if token is None or is_removed(context, args.node, args.node_id):
@@ -246,8 +263,11 @@ async def read_host_status(context: Context, args: HostStatusRequest) -> HostSta
     member, original = await _find_member(context, args.node), ""
     # A host that has just moved is still a member at its old address, where nothing responds.
     if member is not None and member.status is Status.ALIVE and member.address != args.address:
-        original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
-    return HostStatus(is_admitted=True, original=original, servers=offer.join_addresses())
+        if has_gossip(member):
+            original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
+        elif context.attachments.is_held(member.name):
+            original = member.address
+    return HostStatus(is_admitted=True, original=original, servers=context.join_addresses(args.segment, args.no_gossip))
 
 
 @write("Cluster.SidecarToken")

@@ -37,8 +37,8 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         raise ConnectDisabled()
     if not args.node:
         raise RpcError("rpc: the request names no node")
-    if args.segment or args.partition not in ("", DEFAULT_PARTITION):
-        raise RpcError("segments and partitions belong to Consul Enterprise")
+    if args.partition not in ("", DEFAULT_PARTITION):
+        raise RpcError("partitions belong to Consul Enterprise")
     request = {"node": args.node, "segment": args.segment, "partition": args.partition}
     try:
         identity = await context.credentials.verify(offer.method, args.jwt)
@@ -51,7 +51,10 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         if not isinstance(agent_identity, AgentIdentity) or NodeName(agent_identity.node) != NodeName(args.node):
             raise RpcError(f"the certificate request is not for the agent of node {args.node}")
 
-    settings = msgspec.structs.replace(offer.settings(), node_name=args.node)
+    settings, gossip = offer.settings(), None
+    if settings.gossip is not None and not args.no_gossip:
+        gossip = msgspec.structs.replace(settings.gossip, retry_join=context.join_addresses(args.segment))
+    settings = msgspec.structs.replace(settings, node_name=args.node, gossip=gossip)
     acl = settings.acl
     needs_token = acl is not None and acl.enabled and not _is_valid_token(context, args.consul_token)
     agent_identity = ACLNodeIdentity(node_name=args.node, datacenter=context.datacenter)

@@ -8,6 +8,7 @@ import ssl
 import msgspec
 
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import PermissionDenied, RpcError
 from model.go.durations import SECOND
 from model.go.json import decode_json, encode_json
@@ -25,6 +26,7 @@ from model.structs.cluster import (
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.acl.agent_offers import JoinOffer
+from server.compat.older_servers import require_current_servers
 from server.endpoints.acl.validation import check_enabled, normalize_service_identities
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -79,6 +81,10 @@ async def invite(context: Context, args: InvitationRequest) -> CreatedInvitation
         raise RpcError("MaxUses: must not be negative")
     if args.services and args.role == SERVER:
         raise RpcError("Services: only for clients; the token on a server may run all services")
+    if args.segment or args.no_gossip:
+        if args.role == SERVER or (args.segment and args.no_gossip):
+            raise RpcError("Segment, NoGossip: only for clients, and only one of them")
+        require_current_servers(context, "invitations with Segment or NoGossip", LogFormat.RELEASE_0_8)
     if len(args.services or ()) > MAX_SERVICES:
         raise RpcError(f"Services: at most {MAX_SERVICES}")
     normalize_service_identities([ACLServiceIdentity(service_name=name) for name in args.services or ()], "invitation")
@@ -97,6 +103,7 @@ async def invite(context: Context, args: InvitationRequest) -> CreatedInvitation
 
 @serialize_writes
 async def _create(context: Context, args: InvitationRequest) -> CreatedInvitation:
+    addresses = sorted(context.join_addresses(args.segment, is_rpc=True))
     existing = _list_stored(context)
     ended = [item for item in existing if _find_end(context, item)]
     if len(existing) - len(ended) >= MAX_INVITATIONS:
@@ -113,11 +120,12 @@ async def _create(context: Context, args: InvitationRequest) -> CreatedInvitatio
         expiration_time=GoTime.from_unix_nanoseconds(context.now_nanoseconds() + args.ttl),
         max_uses=args.max_uses,
         replace=args.replace,
+        segment=args.segment,
+        no_gossip=args.no_gossip,
         secret_hash=_hash(secret),
         index=context.fsm.store.indexes.highest(),
     )
     await store_invitation(context, stored)
-    addresses = sorted(member.address for member in context.server_members() if member.status == "alive")
     authority = fingerprint(ssl.PEM_cert_to_DER_cert(require_offer(context).authority))
     text = InvitationText(args.role, tuple(addresses[:MAX_ADDRESSES]), authority, invitation_id, secret)
     return CreatedInvitation(**msgspec.structs.asdict(_without_hash(stored)), text=text.format())

@@ -169,10 +169,12 @@ def _summary(name: str, statuses: list[str]) -> HealthSummary:
 
 @local("Internal.ProxyReports")
 async def proxy_reports(context: Context, args: ProxyReportsRequest) -> ProxyReportsResponse:
-    """Query this datacenter's agents about the proxies of a service, on behalf of another datacenter."""
+    """Query this datacenter's agents about the proxies of a service, for an agent in another gossip pool."""
     namespace, authz = scope(context, args, args.namespace)
     authz.require("service", "write", args.service)
-    query = ProxyQuery(service=args.service, skip=args.skip, namespace=namespace)
+    query = ProxyQuery(
+        service=args.service, skip=args.skip, namespace=namespace, endpoints=args.endpoints, called=args.called
+    )
     try:
         responses = await context.query(PROXY_QUERY, pack(query), (args.nodes or [])[:MAX_AGENTS])
     except GossipError as error:

@@ -6,12 +6,15 @@ from kv.session_ttl import MAX_TTL
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND, DurationError, format_duration, parse_duration
+from model.kinds import SERF_HEALTH
+from model.names import NodeName
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store.watches import Watch
 from model.structs.catalog_rpc import NodeSpecificRequest
 from model.structs.session import IndexedSessions, ServiceCheck, Session, SessionRequest, SessionSpecificRequest
 from server.endpoints.discovery.catalog_rights import stored_node_name
 from server.endpoints.kv.session_checks import prepare_checks, restore_checks
+from server.endpoints.membership.calls import require_table
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read, write
@@ -164,10 +167,18 @@ async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessio
     if session is None:
         return IndexedSessions()
     authz.require("session", "write", session.node)
-    if not context.session_timers.renew(session):
+    if not _extend_attachment(context, session, args.attached_node) or not context.session_timers.renew(session):
         await expire(context, session.id)
         return IndexedSessions()
     return IndexedSessions(sessions=[session], index=index)
+
+
+def _extend_attachment(context: Context, session: Session, attached_node: str) -> bool:
+    """Count a renewal as a sign of life of its agent; False if the agent's failure is about to end the session."""
+    if NodeName(attached_node) != NodeName(session.node):
+        return True
+    is_bound = any(check_id == SERF_HEALTH for check_id, _ in context.fsm.store.sessions.checks_of(session))
+    return not is_bound or require_table(context).extend(session.node)
 
 
 async def expire(context: Context, session_id: str) -> None:

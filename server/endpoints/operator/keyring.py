@@ -26,7 +26,7 @@ QUERIES = {
 
 @local("Internal.KeyringOperation")
 async def keyring(context: Context, args: KeyringRequest) -> KeyringResponses:
-    """List the keys or change them: in the WAN pool first, then here, then in the other datacenters.
+    """List the keys or change them: in the WAN pool first, then in each segment, then in the other datacenters.
 
     Raises RpcError for an unknown operation, and for a change that is to be local only.
     """
@@ -40,7 +40,8 @@ async def keyring(context: Context, args: KeyringRequest) -> KeyringResponses:
     responses = []
     if all_datacenters and context.in_wan_pool:
         responses.append(await _query_pool(context, args, wan=True))
-    responses.append(await _query_pool(context, args, wan=False))
+    segments = ("", *sorted(context.segments.started))
+    responses += await asyncio.gather(*(_query_pool(context, args, False, segment) for segment in segments))
     if all_datacenters:
         other_datacenters = [name for name in context.datacenters() if name != context.datacenter]
         for remote_responses in await asyncio.gather(
@@ -63,19 +64,20 @@ async def _query_datacenter(context: Context, args: KeyringRequest, datacenter: 
     return [KeyringResponse(datacenter=datacenter, error=reason)]
 
 
-async def _query_pool(context: Context, args: KeyringRequest, wan: bool) -> KeyringResponse:
+async def _query_pool(context: Context, args: KeyringRequest, wan: bool, segment: str = "") -> KeyringResponse:
     try:
         key = decode_key(args.key) if args.operation != "list" else b""
-        report = await context.keys(QUERIES[args.operation], key, args.relay_factor, wan)
+        report = await context.keys(QUERIES[args.operation], key, args.relay_factor, wan, segment)
     except (KeyringError, GossipError) as error:
-        return KeyringResponse(datacenter=context.datacenter, wan=wan, error=str(error))
-    return _to_response(context.datacenter, report, wan)
+        return KeyringResponse(datacenter=context.datacenter, wan=wan, segment=segment, error=str(error))
+    return _to_response(context.datacenter, report, wan, segment)
 
 
-def _to_response(datacenter: str, report: KeyReport, wan: bool) -> KeyringResponse:
+def _to_response(datacenter: str, report: KeyReport, wan: bool, segment: str) -> KeyringResponse:
     return KeyringResponse(
         datacenter=datacenter,
         wan=wan,
+        segment=segment,
         error=report.error,
         keys=report.keys,
         primary_keys=report.primary_keys,

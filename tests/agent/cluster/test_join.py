@@ -87,9 +87,9 @@ class Caller:
 async def test_the_coordinate_is_reported_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordinates, "LEAST_INTERVAL", 0.001)
     caller = Caller()
-    known: list[CoordinateVector | None] = [None, CoordinateVector(error=1.0), CoordinateVector(error=0.5)]
+    known = [{}, {"": CoordinateVector(error=1.0)}, {"": CoordinateVector(error=0.5)}]
 
-    def coordinate() -> CoordinateVector | None:
+    def coordinate() -> dict[str, CoordinateVector]:
         return known.pop(0) if len(known) > 1 else known[0]
 
     work = asyncio.create_task(coordinates.report_coordinates(caller, "dc1", "node1", coordinate, lambda: 0))

@@ -115,9 +115,9 @@ def test_errors_in_malformed_files_give_the_position(tmp_path: Path) -> None:
 
 
 def test_keys_without_effect_are_warned_about() -> None:
-    _, warnings = load_config(["-dev", "-hcl", 'telemetry { circonus_api_token = "x" } segment = "a"'])
+    _, warnings = load_config(["-dev", "-hcl", 'telemetry { circonus_api_token = "x" } partition = "a"'])
     assert warnings == [
-        "configuration key segment is known but has no effect yet",
+        "configuration key partition is known but has no effect yet",
         "configuration key telemetry.circonus_api_token has no effect: lictor sends no metrics to Circonus",
     ]
 

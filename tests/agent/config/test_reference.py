@@ -49,7 +49,7 @@ def test_setting_a_key_to_its_documented_default_changes_nothing(role: str, tmp_
         return load_config([f"-data-dir={tmp_path}", "-advertise=127.0.0.1", role, f"-config-file={file}"])[0]
 
     defaults = {key: value for key, (value, _) in KEYS.items() if value is not None and not isinstance(value, Varies)}
-    defaults = {key: value for key, value in defaults.items() if not key.startswith("watches.")}  # They need a watch.
+    defaults = {key: value for key, value in defaults.items() if not key.startswith(("watches.", "segments."))}
     if role == "-server=true":
         del defaults["ports.grpc_tls"]  # Its description has the default of servers.
     assert len(defaults) > 150

@@ -20,6 +20,8 @@ from server.acl.settings import AclSettings
 from server.autopilot.health import Autopilot
 from server.endpoints.loader import load_endpoints
 from server.fsm import Fsm
+from server.membership.attachment_table import AttachmentTable
+from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
 from server.query.context import Limits, ServerMember
 from server.query.dispatch import dispatch
@@ -120,6 +122,7 @@ class FakeServer:
 
     traffic: Any = None
     join_offer: Any = None
+    management_secret = ""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -139,6 +142,9 @@ class FakeServer:
         self.document_edits = asyncio.Lock()
         self.entry_edits = asyncio.Lock()
         self.session_timers = SessionTimers(lambda: self.now)
+        self.segments = SegmentPools()
+        self.attachments = AttachmentTable(lambda: self.now)
+        self.attachments.is_loaded = True
         self.autopilot = Autopilot()
         self.coordinate_updates: dict[tuple[str, str], Coordinate] = {}
         self.events: list[tuple[str, bytes]] = []
@@ -194,8 +200,15 @@ class FakeServer:
         """Let a client agent of Consul join, for which security documents become intentions."""
         self.lan.append(Member("consul", "10.0.0.9", 8301, {"role": "node", "build": "1.16.4:abc"}, Status.ALIVE))
 
-    async def lan_members(self) -> list[Member]:
+    async def lan_members(self, segment: str = "_all") -> list[Member]:
         return self.lan
+
+    def find_in_pools(self, name: str) -> list[Member]:
+        return [member for member in self.lan if member.name == name]
+
+    def join_addresses(self, segment: str = "", is_rpc: bool = False) -> list[str]:
+        alive = [member.address for member in self.members if member.status == "alive"]
+        return alive if is_rpc else [address.replace(":8300", ":8303" if segment else ":8301") for address in alive]
 
     async def query(self, name: str, payload: bytes, members: Any = None) -> dict[str, bytes]:
         return self.query_responses.get(name, {})
@@ -207,7 +220,7 @@ class FakeServer:
         self.left.append(name)
         return True
 
-    async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool) -> KeyReport:
+    async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool, segment: str = "") -> KeyReport:
         self.key_operations.append((operation, key, wan))
         return self.key_reports[wan]
 

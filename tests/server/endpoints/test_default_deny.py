@@ -76,6 +76,7 @@ class Case(NamedTuple):
     unknown: str | Open = REFUSED
 
 
+RELAYED = Open("the inner call has its own token; see test_streams.py")
 BY_ITS_KEY = Open("only the secret key of an Envoy is accepted")
 BY_EACH_PROXY = Open("each proxy in it has a token of its own: tests/server/endpoints/traffic")
 ALL = [ACLLink(id=GLOBAL_MANAGEMENT_ID)]
@@ -329,6 +330,13 @@ CASES: dict[str, list[Case]] = {
     "Traffic.Series": [Case(NOTHING, {"services": ["veiled"]})],
     "Traffic.Services": [Case(NOTHING)],
     "Traffic.Changes": [Case(NOTHING, {"since": 3600 * 10**9}), Case(NOTHING, {"ongoing": True})],
+    "Membership.ForceLeave": [Case(REFUSED, {"node": OTHER})],
+    "Membership.Leave": [Case(REFUSED, {"node": OTHER})],
+    "Membership.List": [Case(NOTHING)],
+    "Membership.Query": [Case(REFUSED)],
+    "Membership.Relay": [Case(RELAYED, unknown=RELAYED)],
+    "Membership.Report": [Case(REFUSED)],
+    "Operator.SegmentList": [Case(REFUSED)],
     "Operator.Load": [Case(REFUSED)],
     "Operator.RaftGetConfiguration": [Case(REFUSED)],
     "Operator.RaftRecover": [Case(REFUSED)],
@@ -375,6 +383,7 @@ CASES: dict[str, list[Case]] = {
     "Status.Peers": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Ping": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.RaftStats": [Case(DISCOVERY, unknown=DISCOVERY)],
+    "Status.Segments": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Txn.Apply": [Case(NO_RESULT, _txn(op)) for op in CHANGES] + [Case(NOTHING, READ_TXN)],
     "Txn.Read": [Case(NOTHING, READ_TXN)],
 }

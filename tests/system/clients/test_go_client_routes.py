@@ -23,7 +23,7 @@ _ENTERPRISE = "Consul Enterprise only"
 _LEGACY = "the access control of before Consul 1.4; Consul 1.11 removed it"
 _PROFILES = "profiles and traces are the Go runtime's own"
 WITHOUT_ROUTE = {
-    **dict.fromkeys(("/v1/operator/area", "/v1/operator/area/", "/v1/operator/segment"), _ENTERPRISE),
+    **dict.fromkeys(("/v1/operator/area", "/v1/operator/area/"), _ENTERPRISE),
     **dict.fromkeys(("/v1/operator/audit-hash", "/v1/operator/license", "/v1/operator/utilization"), _ENTERPRISE),
     **dict.fromkeys(("/v1/acl/create", "/v1/acl/update", "/v1/acl/destroy/", "/v1/acl/clone/"), _LEGACY),
     **dict.fromkeys(("/v1/acl/info/", "/v1/acl/list"), _LEGACY),

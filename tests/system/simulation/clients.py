@@ -143,6 +143,7 @@ class Holder:
     Its sessions either depend on nothing but their TTL, or also on their agent and have their TTL as lock delay.
     """
 
+    lease = 0.0
     TTL = 0.5
     TIMING = Timing(wait=LONG_WAIT, retry=0.25, renew=0.25, renew_again=0.1)
 

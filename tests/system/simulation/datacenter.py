@@ -14,7 +14,7 @@ from model.go.durations import SECOND
 from model.structs.operator import AutopilotConfig
 from server.raft.node_config import RaftConfig, Server
 from tests.system.simulation.interfaces import Request, Response
-from tests.system.simulation.machines import Machine, ServerMachine
+from tests.system.simulation.machines import Machine, ServerMachine, SimulatedPool
 from tests.system.simulation.network import CAUSE, OUTSIDE, Network
 from tests.system.simulation.virtual_time import VirtualLoop
 
@@ -114,6 +114,8 @@ class Datacenter:
         self.has_acls = has_acls
         """Whether there are tokens; everything is allowed by default."""
         self.network = Network(loop, dice)
+        self.create_pool: Callable[[Machine], Any] = SimulatedPool
+        """Returns what carries the calls of a server."""
         self.log = Log(loop)
         self.machines: dict[str, Machine] = {}
         self.servers_by_id: dict[str, ServerMachine] = {}

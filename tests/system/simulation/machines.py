@@ -179,7 +179,7 @@ class SimulatedServer(Server):
             ServerConfig(machine.name, machine.id, limits=limits, connect_enabled=False, autopilot=autopilot, acl=acl)
         )
         self._machine = machine
-        self.pool = SimulatedPool(machine)  # type: ignore[assignment]
+        self.pool = machine.datacenter.create_pool(machine)
         self._gossip = machine.gossip  # type: ignore[assignment]
 
     async def start(self) -> None:
@@ -206,12 +206,13 @@ class SimulatedServer(Server):
             return await propose(command, timeout)
 
         self.fsm.apply, raft.propose = record_and_apply, record_and_propose  # type: ignore[method-assign]
-        self._leader_loop = LeaderLoop(self, raft, self.lan_members)
+        self._leader_loop = LeaderLoop(self, raft, self.resolve_member)
         raft.on_leadership(self._leader_loop.on_leadership_change)
         await raft.start()
         self._serving.set()
         self._bootstrap = Bootstrap(raft, 0, self, self.servers) if log.entries else None
         machine.gossip.on_event(self._on_gossip_event)
+        self.agent_streams.start(self.spawn)
         self.spawn("advertising namespaces", lambda: self._advertise_namespaces({}))
 
     def uuid(self) -> str:
@@ -296,6 +297,9 @@ class SimulatedGossip:
 
     async def list_members(self) -> list[Member]:
         return [self._members[name] for name in sorted(self._members)]
+
+    def member(self, name: str) -> Member | None:
+        return self._members.get(name)
 
     def servers(self) -> list[Member]:
         return [member for _, member in sorted(self._members.items()) if member.tags["role"] == SERVER_ROLE]

@@ -59,6 +59,8 @@ def keyring(flags: Flags) -> int:
 
 def _format_row(row: dict[str, Any], field: str) -> list[str]:
     pool = "WAN" if row["WAN"] else f"{row['Datacenter']} (LAN)"
+    if row.get("Segment"):
+        pool += printable(f" [{row['Segment']}]")
     lines = [
         f"{pool}:",
         *(printable(f"  {node}: {text}") for node, text in sorted((row.get("Messages") or {}).items())),

@@ -13,6 +13,7 @@ from http_client.api.protocol import ApiError
 from model.go.errors import format_address
 from model.go.regexp import RegexpError, compile_regexp
 
+_NO_GOSSIP = "<no-gossip>"
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
@@ -52,14 +53,15 @@ def _print_members(matches: list[dict[str, Any]], detailed: bool) -> None:
     for member in matches:
         tags = dict(member["Tags"])
         address, status = format_address(member["Addr"], member["Port"]), paint_status(_status(member))
+        has_gossip = bool(member["Port"])
         if detailed:
             tags.setdefault("ap", "default")
-            tags["segment"] = tags.get("segment") or "<all>"
+            tags["segment"] = tags.get("segment") or ("<all>" if has_gossip else _NO_GOSSIP)
             rows.append([member["Name"], address, status, ",".join(f"{key}={tags[key]}" for key in sorted(tags))])
             continue
         role = {"node": "client", "consul": "server"}.get(tags.get("role", ""), "unknown")
         build = tags.get("build", "< 0.3").partition(":")[0]
-        segment = "<all>" if role == "server" else tags.get("segment") or "<default>"
+        segment = "<all>" if role == "server" else tags.get("segment") or ("<default>" if has_gossip else _NO_GOSSIP)
         pool = [build, tags.get("vsn", ""), tags.get("dc", ""), "default", segment]
         rows.append([member["Name"], address, status, role, *pool])
     head = ["Node", "Address", "Status"]

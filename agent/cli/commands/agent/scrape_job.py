@@ -9,6 +9,7 @@ from agent.diagnostics.findings import shorten
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import format_address
+from model.membership import ALL_SEGMENTS
 from model.scrapes import METRICS_AGENT, METRICS_PORT, METRICS_PORT_TAG, TARGETS_PATH, read_metrics_port
 
 POLICY = "lictor-metrics"
@@ -22,7 +23,8 @@ _ALIVE, _FAILED = 1, 4
 def compose_configuration(api: ApiClient) -> dict[str, Any]:
     """Return the content of prometheus.yml, and warn of agents without the port. Raises CommandError, ApiError."""
     secret = _obtain_token(api)
-    members = [member for member in api.get("/v1/agent/members") if member["Status"] in (_ALIVE, _FAILED)]
+    members = api.get("/v1/agent/members", segment=ALL_SEGMENTS)
+    members = [member for member in members if member["Status"] in (_ALIVE, _FAILED) and member["Port"]]
     servers = [member for member in members if member["Tags"].get("role") == "consul"]
     if not servers:
         raise CommandError("This agent knows no server, or the token may not read their nodes: see `lictor members`")

@@ -38,15 +38,16 @@ def agent(flags: Flags) -> int:
     except (ValueError, OSError) as error:
         print(f"==> {error}", file=sys.stderr)
         return 1
-    ports = config.ports
+    ports, segment = config.ports, "<all>" if config.gossip.segments else config.gossip.segment
     print("==> Starting Consul agent...", flush=True)
     print(f"              Version: 'lictor {VERSION} (as Consul {CONSUL_VERSION})'")
     print(f"            Node name: '{config.node_name}'")
-    print(f"           Datacenter: '{config.datacenter}' (Segment: '')")
+    print(f"           Datacenter: '{config.datacenter}' (Segment: '{segment}')")
     print(f"               Server: {str(config.server).lower()} (Bootstrap: {str(config.bootstrap).lower()})")
     clients = " ".join(config.client_addrs)
     print(f"          Client Addr: [{clients}] (HTTP: {ports.http}, HTTPS: {ports.https}, DNS: {ports.dns})")
-    print(f"         Cluster Addr: {config.advertise_addr} (LAN: {ports.serf_lan}, WAN: {ports.serf_wan})")
+    pools = f"LAN: {ports.serf_lan}, WAN: {ports.serf_wan}" if config.gossip.is_enabled else "no gossip"
+    print(f"         Cluster Addr: {config.advertise_addr} ({pools})")
     if has_free_ports:
         print(f"          Other Ports: (RPC: {ports.server}, gRPC: {ports.grpc}, gRPC-TLS: {ports.grpc_tls})")
     print(f"    Gossip Encryption: {str(config.gossip.is_encrypted).lower()}")

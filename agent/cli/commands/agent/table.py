@@ -206,7 +206,7 @@ Lists the keys that encrypt gossip, or changes them on all members at once. To r
             FORMAT,
             Flag("detailed", "Show all tags; `build` ends with the version of lictor.", "bool", False),
             Flag("filter", "Only members that match this expression, such as `Tags.role == consul`."),
-            Flag("segment", "Network segment (Consul Enterprise only).", default="_all"),
+            Flag("segment", "Show only this network segment.", default="_all"),
             Flag(
                 "status",
                 "Only members whose status matches this regular expression.",

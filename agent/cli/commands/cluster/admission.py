@@ -19,12 +19,17 @@ from agent.cli.commands.cluster.host import Host, hold_ports
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.host.data_dir import find_configured_id
-from model.errors import RpcError
+from model.errors import HostUnreachable, RpcError
 from model.invitations import MAX_TEXT, NODE_NAME, NODE_NAME_RULE, SERVER, InvitationText, parse_invitation
+from model.membership import NEEDS_NEWER_SERVERS
 from model.parsers.config_json import decode_text
 from model.structs.cluster import JoinRequest, JoinResponse
 
 INVITATION_VARIABLE = "LICTOR_INVITATION"
+_PROPOSAL = (
+    ".\nIf that is not possible, join without gossip, which needs only one outgoing connection: "
+    "lictor cluster join -no-gossip INVITATION"
+)
 
 
 class Admission:
@@ -41,6 +46,7 @@ class Admission:
             datacenter=new_datacenter or server.authority.datacenter,
             gossip_key=create_gossip_key(),  # A stand-in until the host is admitted.
             agent_secret=str(uuid.uuid4()),
+            has_gossip=not flags.values.get("no-gossip"),
             domain=server.authority.domain,
             servers=() if new_datacenter else (server.address,),
             server_port=int(server.address.rpartition(":")[2]),
@@ -49,7 +55,8 @@ class Admission:
             replication_secret=str(uuid.uuid4()),
         )
         self.config = config = host.preview(settings)
-        ports = [config.ports.serf_lan] * (not new_datacenter) + [config.ports.server] * config.server
+        ports = [config.ports.serf_lan] * (settings.has_gossip and not new_datacenter)
+        ports += [config.ports.server] * config.server
         self.request = JoinRequest(
             datacenter=server.authority.datacenter,
             invitation_id=invitation.id,
@@ -63,15 +70,26 @@ class Admission:
             node_id=find_configured_id(config),
             new_datacenter=new_datacenter,
             replication_secret=settings.replication_secret,
+            no_gossip=not settings.has_gossip,
+            knows_segments=True,
         )
+        self._addresses = tuple(dict.fromkeys((server.address, *invitation.addresses)))
+        proposal = "" if config.server else _PROPOSAL
         with hold_ports(config):
             try:
                 reply = server.join(msgspec.structs.replace(self.request, dry_run=True))
             except (RpcError, OSError) as error:
-                raise CommandError(f"Cannot join: {_describe(error)}") from None
+                advice = proposal * isinstance(error, HostUnreachable)
+                raise CommandError(f"Cannot join: {_describe(error)}{advice}") from None
+        if self.request.no_gossip and not reply.no_gossip:  # An older leader would send the gossip key.
+            raise CommandError(f"Cannot join: {NEEDS_NEWER_SERVERS}")
+        if reply.segment or reply.no_gossip:
+            self.settings = settings._replace(segment=reply.segment, has_gossip=not reply.no_gossip)
+            self.config = host.preview(self.settings)
         if new_datacenter and not (settings.is_secondary and reply.primary_servers):
             raise CommandError("Cannot join: the primary datacenter must be running, with lictor 0.8 or later")
-        check_gossip_ports([*(() if new_datacenter else reply.servers or ()), *(reply.primary_servers or ())])
+        pool = () if new_datacenter or reply.no_gossip else reply.servers or ()
+        check_gossip_ports([*pool, *(reply.primary_servers or ())], proposal)
 
     def complete(self) -> JoinResponse:
         """Use the invitation. A failed call may have had an effect, and is completed by repeating it."""
@@ -82,9 +100,11 @@ class Admission:
                 problem = _describe(error)
                 time.sleep(min(1, attempts_left))
                 continue
+            # Without gossip, only the invitation's addresses are known to work: they may be a load balancer's.
+            servers = tuple(reply.servers or ()) if self.settings.has_gossip else self._addresses
             self.settings = self.settings._replace(
                 gossip_key=reply.gossip_key,
-                servers=() if self.request.new_datacenter else tuple(reply.servers or ()),
+                servers=() if self.request.new_datacenter else servers,
                 primary_servers=tuple(reply.primary_servers or ()),
             )
             return reply

@@ -22,6 +22,8 @@ class Settings(NamedTuple):
     agent_secret: str
     domain: str = "consul"
     servers: tuple[str, ...] = ()
+    segment: str = ""
+    has_gossip: bool = True
     server_port: int = Ports().server
     advertise_addr: str = ""
     primary_datacenter: str = ""
@@ -38,6 +40,9 @@ def compose_file(settings: Settings, data_dir: Path, ca_file: Path, ca_key_file:
     paths = {"data_dir": data_dir, "ca_file": ca_file, "ca_key_file": ca_key_file}
     values = {name: _quote(value) for name, value in {**paths, **settings._asdict(), "century": CENTURY}.items()}
     optional = f"advertise_addr = {values['advertise_addr']}\n" if settings.advertise_addr else ""
+    optional += f"segment    = {values['segment']}\n" if settings.segment else ""
+    values["pool"] = _GOSSIP.format(**values) if settings.has_gossip else _NO_GOSSIP
+    values["metrics"] = "8504" if settings.has_gossip else "-1"
     text = _COMMON + (_SERVER if settings.is_server else _CLIENT)
     if settings.is_secondary:
         optional += f"primary_datacenter = {values['primary_datacenter']}\n"
@@ -62,6 +67,12 @@ def _quote(value: object) -> str:
     return json.dumps(value, default=str, ensure_ascii=False)
 
 
+_GOSSIP = """\
+# The first gossip key; the agent keeps the current ones in its data directory.
+encrypt = {gossip_key}"""
+_NO_GOSSIP = """\
+# This agent opens no port to other hosts, and keeps one connection to a server.
+gossip = false"""
 _COMMON = """\
 # Written by `lictor cluster`, which later changes only the addresses. It contains secrets.
 # You can edit it, or add settings in other files of this directory.
@@ -76,8 +87,7 @@ bind_addr  = {address}
 retry_join       = {servers}
 remember_servers = true
 
-# The first gossip key; the agent keeps the current ones in its data directory.
-encrypt = {gossip_key}
+{pool}
 
 acl {{
   enabled        = true
@@ -134,7 +144,7 @@ _CLIENT = """\
 # `server` is the port of the servers.
 ports {{
   grpc    = 8502
-  metrics = 8504
+  metrics = {metrics}
   server  = {server_port}
 }}
 

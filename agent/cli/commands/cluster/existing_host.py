@@ -14,7 +14,7 @@ from agent.clouds.auto_join import is_provider_query
 from agent.cluster.known_servers import FILE as KNOWN_SERVERS
 from agent.cluster.known_servers import add_known_servers
 from agent.config.settings import Config
-from agent.security.auto_encrypt import server_address
+from agent.security.auto_encrypt import find_rpc_address
 from model.invitations import CLIENT, SERVER, InvitationText
 from model.structs.cluster import ClusterAuthority, HostStatus, HostStatusRequest
 
@@ -81,6 +81,8 @@ def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: Invitat
         {"node": (flags["node"], config.node_name), "datacenter": (flags.values.get("datacenter"), config.datacenter)},
         config.server != is_server,
     )
+    if flags.values.get("no-gossip") and config.gossip.is_enabled:
+        raise CommandError(f"{state}, with gossip. Nothing was changed; see docs/networks.md to move a host")
     if config.server and not config.retry_join and not host.has_data():
         raise CommandError(
             f"{state}, but its data in {host.data_dir} is gone. Remove {host.config_file}, and then join the "
@@ -122,9 +124,11 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
         node_id=agent.host.read_node_id(),
         address=advertise or bind,
         agent_secret=config.acl.tokens.agent,
+        segment=config.gossip.segment,
+        no_gossip=not config.gossip.is_enabled,
     )
     invited = query_status(more_servers, authority, args)
-    addresses = (server_address(item, config.ports.server) for item in known if not is_provider_query(item))
+    addresses = (find_rpc_address(config, item) for item in known if not is_provider_query(item))
     status = query_status(addresses, authority, args)
     if invited and status and status.servers and set(status.servers).isdisjoint(invited.servers or ()):
         # This host would connect their pools, and the original's servers would stop.
@@ -132,6 +136,8 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
             f"The invitation is of a restored copy of this host's cluster, but that is still running at "
             f"{', '.join(status.servers)}. Nothing was changed. If this is no rehearsal, stop those servers first"
         )
+    if invited and args.no_gossip:  # The servers' own addresses may be out of reach.
+        invited = msgspec.structs.replace(invited, servers=list(more_servers))
     # Addresses that work need no replacement, even if they are spelled differently.
     status = msgspec.structs.replace(status, servers=None) if status else invited
     if status is not None and not status.is_admitted:
@@ -145,7 +151,7 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
 def _is_own_agent(agent: LocalAgent, address: str) -> bool:
     """Return whether this host's agent is running at an address, from which a flag may be moving it."""
     config = agent.require_config()
-    is_bound = follow_address(config.bind_addr) == config.bind_addr
+    is_bound = not config.gossip.is_enabled or follow_address(config.bind_addr) == config.bind_addr
     return address == config.advertise_addr and is_bound and agent.supervisor.is_running()
 
 

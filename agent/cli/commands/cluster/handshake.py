@@ -116,7 +116,7 @@ def _verify(address: str, expected: str) -> VerifiedServer:
     return VerifiedServer(address, confirmed)
 
 
-def check_gossip_ports(servers: list[str]) -> None:
+def check_gossip_ports(servers: list[str], advice: str = "") -> None:
     """Raise CommandError unless this host can connect to the gossip port of every live server."""
     for address in servers:
         host, port = split_target(address, 0)
@@ -126,5 +126,5 @@ def check_gossip_ports(servers: list[str]) -> None:
             reason = (error.strerror or "timed out").lower()
             raise CommandError(
                 f"Cannot connect to the server at {address}: {reason}. Open port {port} for TCP and UDP between all "
-                "hosts; if that server has just stopped, try again in a minute"
+                f"hosts; if that server has just stopped, try again in a minute{advice}"
             ) from None

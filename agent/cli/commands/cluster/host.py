@@ -185,7 +185,8 @@ def hold_ports(config: Config) -> Iterator[None]:
     """Listen on the agent's TCP ports, so that a server can test them. Raises CommandError if one is not available."""
     ports = config.ports
     cluster_ports = (ports.serf_lan, ports.server, ports.serf_wan) if config.server else (ports.serf_lan,)
-    places = [(config.bind_addr, port) for port in (*cluster_ports, ports.metrics)]
+    places = [(config.bind_addr, port) for port in (*cluster_ports * config.gossip.is_enabled, ports.metrics)]
+    places += [(segment.bind, segment.port) for segment in config.gossip.segments]
     for hosts, port in (
         (config.http_addrs, ports.http),
         (config.dns_addrs, ports.dns),
@@ -224,6 +225,8 @@ def _list_essentials(config: Config) -> dict[str, object]:
         **{key: getattr(config, key) for key in ("bind_addr", "bootstrap", "bootstrap_expect")},
         "primary_datacenter": config.primary_datacenter or config.datacenter,
         "encrypt": (config.gossip.lan.key, config.gossip.lan.verify_incoming, config.gossip.lan.verify_outgoing),
+        "gossip": config.gossip.is_enabled,
+        "segment": config.gossip.segment,
         "acl": (config.acl.enabled, config.acl.default_policy, config.acl.tokens.agent),
         "tls": (rpc.ca_file, rpc.ca_key_file, rpc.cert_file, rpc.verify_incoming, rpc.verify_outgoing),
         "verify_server_hostname": config.tls.verify_server_hostname,

@@ -10,9 +10,12 @@ from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import print_json, print_table
+from agent.config.settings import Ports
+from gossip.addresses import split_target
 from http_client.api.blocking import ApiClient
 from model.go.durations import SECOND, format_duration
-from model.invitations import CLIENT, SERVER
+from model.go.errors import format_address
+from model.invitations import CLIENT, MAX_ADDRESSES, SERVER, are_valid_addresses, parse_invitation
 
 DEFAULT_TTL = 24 * 3600 * SECOND
 
@@ -24,7 +27,14 @@ def invite(flags: Flags) -> int:
     check_services(flags["service"])
     role = SERVER if flags["server"] else CLIENT
     options = (flags[name] for name in ("service", "ttl", "uses", "replace"))
-    invitation = request_invitation(create_client(flags), role, *options)
+    addresses, api = _read_addresses(flags), create_client(flags)
+    pool = {key: value for key, value in (("Segment", flags["segment"]), ("NoGossip", flags["no-gossip"])) if value}
+    invitation = request_invitation(api, role, *options, **pool)
+    if not pool.keys() <= invitation.keys():  # An older server has dropped them.
+        api.call("DELETE", f"/v1/cluster/invitation/{invitation['ID']}")
+        raise CommandError("-segment and -no-gossip need lictor 0.8 or later on all servers")
+    if addresses:
+        invitation["Text"] = parse_invitation(invitation["Text"])._replace(addresses=addresses).format()
     if flags["format"] == "json":
         return print_json(invitation)
     print(invitation["Text"], flush=True)
@@ -34,6 +44,13 @@ def invite(flags: Flags) -> int:
         file=sys.stderr,
     )
     return 0
+
+
+def _read_addresses(flags: Flags) -> tuple[str, ...]:
+    addresses = tuple(format_address(*split_target(item, Ports().server)) for item in flags["address"])
+    if not are_valid_addresses(addresses) or any("/" in item for item in flags["address"]):
+        raise CommandError(f"-address: must be HOST or HOST:PORT, at most {MAX_ADDRESSES} times")
+    return addresses
 
 
 def list_all(flags: Flags) -> int:
@@ -51,7 +68,11 @@ def list_all(flags: Flags) -> int:
         ]
         for item in invitations
     ]
-    print_table([["ID", "Role", "Expires", "Uses", "Services"], *rows])
+    rows.insert(0, ["ID", "Role", "Expires", "Uses", "Services"])
+    segments = ["<no-gossip>" if item.get("NoGossip") else item.get("Segment") for item in invitations]
+    if any(segments):
+        rows = [[*row, segment or "-"] for row, segment in zip(rows, ["Segment", *segments], strict=True)]
+    print_table(rows)
     return 0
 
 
@@ -72,9 +93,10 @@ def request_invitation(
     ttl: int = DEFAULT_TTL,
     uses: int = 0,
     replace: bool = False,
+    **fields: object,
 ) -> dict[str, Any]:
     """Create an invitation. Raises ApiError."""
-    body = {"Role": role, "Services": list(services), "TTL": format_duration(ttl), "MaxUses": uses}
+    body = {"Role": role, "Services": list(services), "TTL": format_duration(ttl), "MaxUses": uses, **fields}
     return dict(api.put("/v1/cluster/invitation", {**body, "Replace": True} if replace else body))
 
 

@@ -22,6 +22,7 @@ from model.invitations import (
     sidecar_token,
     user_accessor,
 )
+from model.membership import ALL_SEGMENTS
 
 REMOVAL_TIMEOUT = 30.0
 _ALIVE = 1
@@ -71,7 +72,8 @@ def remove(flags: Flags) -> int:
     _check_name(node)
     tokens = _list_tokens(api)
     _refuse_other_datacenter(api, node, tokens)
-    member = next((item for item in api.get("/v1/agent/members") if item["Name"] == node), None)
+    members = api.get("/v1/agent/members", segment=ALL_SEGMENTS)
+    member = next((item for item in members if item["Name"] == node), None)
     if member is not None and member["Status"] == _ALIVE and not flags["force"]:
         raise CommandError(
             f"{node} is alive. Run `lictor cluster stop` there, and wait until `lictor members` shows that. "
@@ -95,7 +97,10 @@ def remove(flags: Flags) -> int:
             file=sys.stderr,
         )
     if member is not None and member["Status"] == _ALIVE:
-        print(f"Deleted {deleted} tokens of {node}. It is still a member, with the gossip key: see docs/cluster.md")
+        state = "is still a member, with the gossip key: see docs/cluster.md"
+        if not member["Port"]:
+            state = "has no gossip, and fails within a minute: run this again then"
+        print(f"Deleted {deleted} tokens of {node}. It {state}")
         return 0
     if member is not None:
         api.put(f"/v1/agent/force-leave/{node}", prune=True)

@@ -206,6 +206,8 @@ def _join(agent: LocalAgent, flags: Flags) -> Result:
     if invitation is not None and (invitation.role == SERVER) != is_server:
         cure = "Create one with `lictor cluster invite -server`" if is_server else "Add -server"
         raise CommandError(f"This invitation is for a {invitation.role}. {cure}")
+    if is_server and flags["no-gossip"]:
+        raise CommandError("-no-gossip is for clients: servers must reach each other")
     if (config := agent.config) is None:
         host.check_unused()
     elif invitation is not None and not _has_authority(config, invitation):
@@ -258,7 +260,8 @@ def _admit(agent: LocalAgent, admission: Admission) -> None:
         agent.wait_until_registered(api)
         if config.server and not config.read_replica:
             agent.wait_for("become a voter", lambda: _is_voter(config.node_name, api))
-    role = admission.request.role
+    role = admission.request.role + " without gossip" * (not config.gossip.is_enabled)
+    role += config.gossip.segment and f" in the segment {config.gossip.segment}"
     print(f"{config.node_name} has joined the cluster as a {role}, at {config.advertise_addr}.")
     print(f"Its configuration is in {host.config_dir}, and your {'management ' * config.server}token in {token_file}.")
     print(agent.supervisor.describe())

@@ -117,8 +117,11 @@ On a host that is already set up, it only starts the agent. With an invitation f
         "invite",
         "Creates an invitation for servers or clients",
         (
+            Flag("address", "Where hosts reach the servers' RPC port, such as a load balancer: HOST[:PORT].", "list"),
             FORMAT,
+            Flag("no-gossip", "Invite clients that join without gossip, and never get its key.", "bool", False),
             Flag("replace", "Let hosts take the names and services of former members.", "bool", False),
+            Flag("segment", "Network segment that the invited clients join."),
             Flag("server", "Invite servers instead of clients. A server gets all of the secrets.", "bool", False),
             _SERVICE,
             Flag("ttl", "How long the invitation is valid; at most 8760h.", "duration", 24 * 3600 * 10**9),
@@ -128,6 +131,7 @@ On a host that is already set up, it only starts the agent. With an invitation f
 Creates an invitation for `lictor cluster join`, and prints only its text to standard output. Needs acl:write.
 
     $ lictor cluster invite -service=web -ttl=1h -uses=1
+    $ lictor cluster invite -no-gossip -address=servers.example.com
 """,
         "",
         (CLIENT,),
@@ -139,6 +143,7 @@ Creates an invitation for `lictor cluster join`, and prints only its text to sta
         "Joins a cluster with an invitation",
         (
             *_HOST,
+            Flag("no-gossip", "Open no port, and keep one connection to a server, as behind NAT.", "bool", False),
             Flag("server", "Join as a server; needs an invitation for servers.", "bool", False),
         ),
         """

@@ -18,9 +18,12 @@ from http_client.api.protocol import ApiError
 from kv.client import Lock, LockError, Semaphore
 from model.go.durations import SECOND
 from model.go.errors import go_text
+from model.membership import FAILURE_TIMEOUT, SESSION_LEASE
 
 KILL_AFTER = 5.0
 """Seconds between SIGTERM and SIGKILL for a child whose lock is lost."""
+KILL_AFTER_LEASE = FAILURE_TIMEOUT - SESSION_LEASE - 1.0
+"""The same at an agent without gossip, whose session may end a second after that."""
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
@@ -60,7 +63,7 @@ class _LockedCommand:
         prefix = prefix.strip("/")
         command_line = " ".join(self._words)
         name = flags["name"] or f"Consul lock for '{command_line}' at '{prefix}'"
-        api = HttpKv(agent, flags["monitor-retry"])
+        self._api = api = HttpKv(agent, flags["monitor-retry"])
         self._lock: Lock | Semaphore
         if flags["n"] == 1:
             self._lock = Lock(api, f"{prefix}/.lock", name=name)
@@ -120,7 +123,12 @@ class _LockedCommand:
             print("Lock lost, killing child", file=sys.stderr)
         else:
             self._print_verbose("Shutdown triggered, killing child")
-        await _terminate(child, group)
+        if self._api.lease:
+            await race(_terminate(child, group), self._lock.lost.wait())
+            if self._lock.lost.is_set():
+                await _kill_in_time(child, group)
+        else:
+            await _terminate(child, group)
         return 1 if self._lock.lost.is_set() else 0
 
     def _report_exit(self, child: Process) -> int:
@@ -143,19 +151,27 @@ class _LockedCommand:
             print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
 
 
+def _send_signal(child: Process, group: int | None, number: int) -> None:
+    """Signal the child and its process group (None if it shares ours)."""
+    with contextlib.suppress(ProcessLookupError):
+        if group is None:
+            child.send_signal(number)
+        else:
+            os.killpg(group or child.pid, number)
+
+
 async def _terminate(child: Process, group: int | None) -> None:
-    """Terminate the child and its process group (None if it shares ours); kill it after a timeout."""
-
-    def send(number: int) -> None:
-        with contextlib.suppress(ProcessLookupError):
-            if group is None:
-                os.kill(child.pid, number)
-            else:
-                os.killpg(group or child.pid, number)
-
-    send(signal.SIGTERM)
+    """Terminate the child; kill it after a timeout."""
+    _send_signal(child, group, signal.SIGTERM)
     try:
         await asyncio.wait_for(child.wait(), KILL_AFTER)
     except TimeoutError:
-        send(signal.SIGKILL)
+        _send_signal(child, group, signal.SIGKILL)
         await child.wait()
+
+
+async def _kill_in_time(child: Process, group: int | None) -> None:
+    """Kill what is left of a terminated child before its session can end. Its shell may have exited long before."""
+    await asyncio.sleep(KILL_AFTER_LEASE)
+    _send_signal(child, group, signal.SIGKILL)
+    await child.wait()

@@ -233,7 +233,7 @@ def _check_files(names: list[str], config_format: str) -> list[Finding]:
 
 def _classify_warning(warning: str) -> Finding:
     """Return the finding for an agent's warning; Enterprise settings that partition a cluster must be removed."""
-    match = re.match(r"configuration key (segments?|partition) ", warning)
+    match = re.match(r"configuration key (partition) ", warning)
     if match is not None:
         return Finding(MUST, match[1], "is set in the configuration files", ENTERPRISE_ADVICE)
     return Finding(DIFFERS, "configuration files", warning)

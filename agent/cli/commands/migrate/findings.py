@@ -51,9 +51,6 @@ def check_agent(agent_info: dict[str, Any]) -> Iterator[Finding]:
             UNKNOWN, "configuration", text, "Use a token with agent:read, or specify the configuration files."
         )
         return
-    for key, name in (("SegmentName", "segment"), ("Segments", "segments")):
-        if settings.get(key):
-            yield Finding(MUST, name, "is set", ENTERPRISE_ADVICE)
     if (settings.get("Cloud") or {}).get("ResourceID"):
         yield Finding(DIFFERS, "cloud", "lictor does not connect to HashiCorp's cloud")
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
+from agent.diagnostics.findings import shorten
 from mesh.documents.rows import DOCUMENTS
 from model.codec.wire import Wire, from_wire
 from model.commands import CommandType
@@ -18,6 +19,7 @@ from model.compat.consul_support import (
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.json import decode_json
 from model.kinds import EntryKind
+from model.membership import SEGMENT_KEY, lacks_gossip
 from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLRole, ACLToken
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
@@ -51,6 +53,7 @@ _NAMESPACES_ADVICE = (
     "Move what you need to default, save that with `lictor snapshot save -namespace=default FILE`, and check the file"
     " with -snapshot."
 )
+_GOSSIP_ADVICE = "Move these nodes to the default gossip pool, where all must reach each other (docs/networks.md)."
 _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
 
 
@@ -59,6 +62,7 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     documents, gates = 0, Store()
     spellings: dict[tuple[str, str], list[str]] = {}
     restricting: set[tuple[str, str]] = set()
+    segmented, attached = set[str](), set[str]()
     for kind, value in read_records(state)[1]:
         if kind == CommandType.NAMESPACE:  # These come first, and make the other findings meaningless.
             yield Finding(MUST, "namespaces", "are enabled, so Consul refuses the snapshot", _NAMESPACES_ADVICE)
@@ -73,7 +77,12 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
                 restricting.add((kind_of(entry), name.lower()))
             yield from _check_entry(entry)
         elif kind == CommandType.REGISTER:
-            yield from _check_registration(from_wire(RegisterRequest, value))
+            registration = from_wire(RegisterRequest, value)
+            yield from _check_registration(registration)
+            if not registration.peer_name and (registration.node_meta or {}).get(SEGMENT_KEY):
+                segmented.add(registration.node)
+            if not registration.peer_name and registration.check is not None and lacks_gossip((registration.check,)):
+                attached.add(registration.node)
         elif kind == CommandType.SYSTEM_METADATA:
             metadata = from_wire(SystemMetadataEntry, value)
             documents += metadata.key.startswith(DOCUMENTS)
@@ -87,6 +96,11 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     for key, names in spellings.items():
         if len(names) > 1:
             yield _describe_collision(key[0], names, key in restricting)
+    if segmented:
+        text = f"only Consul Enterprise has them; other editions remove {shorten(sorted(segmented))}"
+        yield Finding(MUST, "network segments", text, f"{_GOSSIP_ADVICE} Then remove `segments` from the servers.")
+    if attached:
+        yield Finding(MUST, "agents without gossip", f"Consul removes {shorten(sorted(attached))}", _GOSSIP_ADVICE)
     if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters enable it, and Consul has no equivalent.
         text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
         yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")

@@ -4,20 +4,25 @@ import asyncio
 import contextlib
 from typing import Any
 
+from agent.cluster.attachment.driver import Attachment
+from agent.cluster.join import has_servers
 from agent.config.version import CONSUL_VERSION
 from agent.http.api.agent.host import host_info
 from agent.http.api.agent.presentation import filter_rows
 from agent.http.api.agent.self_description import BUILD_DATE, AgentMember, describe, shown_member
 from agent.http.descriptions import FILTER, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from eventloop.fairness import checkpoint
 from eventloop.offload import run_or_offload
+from gossip.attached_members import from_row
 from gossip.driver import JoinError
 from model.budget import charge
+from model.errors import UnknownMethod
 from model.go.json import encode_json
+from model.membership import ALL_SEGMENTS, LeaveRequest, MemberList, MembersRequest
 
 WAN = Param("wan", "1 or true: the WAN pool, of the servers of all datacenters.")
-SEGMENT = Param("segment", "_all or empty: this version has no segments.")
-ALL_SEGMENTS = "_all"
+SEGMENT = Param("segment", "A network segment, or `_all`. Default: the agent's own.")
 _MEMBER_COST = 5
 RELOAD_SYNC_TIMEOUT = 2.0
 """Seconds for which a reload waits until its services and checks are in the catalog."""
@@ -50,17 +55,26 @@ async def host(request: ApiRequest) -> Any:
     Operation(query=(WAN, SEGMENT, FILTER), answer=list[AgentMember]),
 )
 async def members(request: ApiRequest) -> Any:
-    """The members of the gossip pool."""
-    delegate = request.agent.delegate
-    if request.param("segment") not in ("", ALL_SEGMENTS):
-        raise HttpError(500, "Network segments are not supported in this version of Consul")
-    pool = delegate.wan_members() if _is_wan(request) else await delegate.gossip.list_members()
+    """The members of a gossip pool. Servers also list the agents without gossip, which in turn ask a server."""
+    delegate, segment, is_filtered = request.agent.delegate, request.param("segment"), False
+    if _is_wan(request):
+        if segment not in ("", ALL_SEGMENTS):
+            raise HttpError(400, "Cannot provide a segment with wan=true")
+        pool = delegate.wan_members()
+    elif isinstance(delegate.gossip, Attachment) and delegate.gossip.server:
+        reply: MemberList = await request.call("Membership.List", MembersRequest(segment))
+        pool, is_filtered = [], reply.is_filtered
+        for row in reply.members or ():
+            pool.append(from_row(row))
+            await checkpoint()
+    else:
+        pool = await delegate.lan_members(segment)
     authz = await request.authorizer()
 
     def respond() -> ApiResponse:
         charge(_MEMBER_COST * len(pool))
         visible = {member.name: shown_member(member) for member in pool if authz.node_read(member.name)}
-        headers = request.filtered_headers(len(visible) < len(pool))
+        headers = request.filtered_headers(is_filtered or len(visible) < len(pool))
         if request.param("filter"):
             visible = filter_rows(request.param("filter"), AgentMember, visible, visible)
         return ApiResponse(encode_json(list(visible.values()), request.pretty), 200, JSON, headers)
@@ -100,7 +114,11 @@ async def force_leave(request: ApiRequest) -> ApiResponse:
     wan = request.has("wan")
     pool = delegate.wan_members() if wan else [delegate.gossip.local]
     done = delegate.force_leave(request.rest, request.has("prune"), wan=wan)
-    if not done and all(member.name != request.rest for member in pool):  # A live member is left unchanged.
+    done = done or any(member.name == request.rest for member in pool)  # A live member is left unchanged.
+    if not done and not wan and has_servers(delegate.gossip.servers()):  # It may be in another segment, or in none.
+        with contextlib.suppress(UnknownMethod):
+            done = await request.call("Membership.ForceLeave", LeaveRequest(request.rest, prune=request.has("prune")))
+    if not done:
         shown_name = "" if wan else request.rest  # As in recordings of Consul: a WAN member's name is omitted.
         raise HttpError(500, f"agent: No node found with name '{shown_name}'")
     return ApiResponse()

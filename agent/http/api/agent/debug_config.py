@@ -62,6 +62,16 @@ def _addresses(config: Config) -> dict[str, Any]:
         "HTTPSPort": ports.https,
         "RPCAdvertiseAddr": _format_url(advertise, ports.server),
         "RPCBindAddr": _format_url(bind, ports.server),
+        "SegmentName": gossip.segment,
+        "Segments": [
+            {
+                "Name": segment.name,
+                "Bind": _format_url(segment.bind, segment.port),
+                "Advertise": _format_url(segment.advertise, segment.port),
+                "RPCListener": segment.rpc_listener,
+            }
+            for segment in gossip.segments
+        ],
         "SerfAdvertiseAddrLAN": _format_url(gossip.lan.advertise or advertise, ports.serf_lan),
         "SerfBindAddrLAN": _format_url(gossip.lan.bind or bind, ports.serf_lan),
         "SerfPortLAN": ports.serf_lan,

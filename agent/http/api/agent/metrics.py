@@ -6,6 +6,7 @@ from agent.config.settings import Telemetry
 from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.telemetry.formats import MetricNames
+from gossip.attached_members import has_gossip
 from gossip.consul import SERVER_ROLE
 from gossip.interface import Member, Status
 from model.go.errors import format_address
@@ -50,17 +51,19 @@ async def targets(request: ApiRequest) -> Any:
     """The metrics ports of all agents, and one server's for the traffic, for Prometheus' `http_sd_configs`."""
     if not (authz := await request.authorizer()).reads_metrics:
         authz.require_every("node", "read")
-    config, pool = request.agent.config, await request.agent.delegate.gossip.list_members()
+    config, pool = request.agent.config, await request.agent.delegate.lan_members()
 
     def describe(member: Member, job: str, path: str) -> dict[str, Any]:
-        # An agent without the port is listed too, so that it is seen to be missing.
+        # An agent without the port is listed too, so that it is seen to be missing, unless it is meant to open none.
         address = format_address(member.address, read_metrics_port(member.tags))
         labels = {"job": job, "dc": config.datacenter, "instance": member.name, "__metrics_path__": path}
         return {"targets": [address], "labels": labels}
 
     def list_targets() -> list[dict[str, Any]]:
         groups = [
-            describe(item, AGENT_JOB, AGENT_PATH) for item in pool if item.status in (Status.ALIVE, Status.FAILED)
+            describe(item, AGENT_JOB, AGENT_PATH)
+            for item in pool
+            if item.status in (Status.ALIVE, Status.FAILED) and (has_gossip(item) or METRICS_PORT_TAG in item.tags)
         ]
         servers = [item for item in pool if item.status is Status.ALIVE and item.tags.get("role") == SERVER_ROLE]
         if servers and config.traffic_stats.enabled:  # Each server has all counts.

@@ -4,6 +4,7 @@ import os
 import platform
 from typing import Any
 
+from agent.cluster.coordinates import read_coordinates
 from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION, VERSION
 from agent.http.api.agent.debug_config import debug_config
@@ -43,7 +44,7 @@ def shown_member(member: Member) -> AgentMember:
 def describe(agent: AgentContext) -> dict[str, Any]:
     """Return the body of /v1/agent/self."""
     config = agent.config
-    member = agent.delegate.gossip.member(config.node_name)
+    coordinate = read_coordinates(agent.delegate.lan_pools).get(config.gossip.segment)
     return {
         "Config": {
             "Datacenter": config.datacenter,
@@ -56,8 +57,8 @@ def describe(agent: AgentContext) -> dict[str, Any]:
             "BuildDate": BUILD_DATE,
         },
         "DebugConfig": debug_config(config, agent.node_id),
-        "Coord": to_json(coordinate) if (coordinate := agent.delegate.coordinate) is not None else None,
-        "Member": to_json(shown_member(member)) if member is not None else {},
+        "Coord": to_json(coordinate) if coordinate is not None else None,
+        "Member": to_json(shown_member(agent.delegate.gossip.local)),
         "Stats": stats(agent),
         "Meta": agent.node_meta,
         "xDS": _xds(config),

@@ -78,7 +78,8 @@ async def create(request: ApiRequest) -> Any:
 def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequest:
     options = request.query_options()
     limit = parse_signed(request.param("limit"), prefix="Bad limit: ") if request.param("limit") else 0
-    agent = QuerySource(node=request.agent.config.node_name, datacenter=request.agent.config.datacenter)
+    config = request.agent.config
+    agent = QuerySource(node=config.node_name, datacenter=config.datacenter, segment=config.gossip.segment)
     return PreparedQueryExecuteRequest(
         query_id_or_name=name,
         limit=limit,

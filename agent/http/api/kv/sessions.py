@@ -9,6 +9,7 @@ from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpEr
 from model.go.durations import SECOND
 from model.go.json import JsonError, encode_json, from_json, parse_json
 from model.kinds import SERF_HEALTH
+from model.membership import LEASE_HEADER, SESSION_LEASE
 from model.namespaces import unresolved
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest
@@ -34,7 +35,10 @@ async def create(request: ApiRequest) -> Any:
         session, lock_delay=delay, id="", namespace=session.namespace or request.namespace
     )
     args = SessionRequest(op="create", session=session, datacenter=request.datacenter)
-    return {"ID": await request.call("Session.Apply", args)}
+    response = request.json({"ID": await request.call("Session.Apply", args)})
+    if not request.agent.config.gossip.is_enabled:
+        response.headers[LEASE_HEADER] = f"{SESSION_LEASE:g}"
+    return response
 
 
 _DECODED_TYPE = "struct { LockDelay interface {}; *structs.Alias }"

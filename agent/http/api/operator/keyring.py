@@ -77,7 +77,7 @@ def _local_only(request: ApiRequest) -> bool:
 def _format_errors(row: KeyringResponse) -> list[str]:
     if not row.error:
         return []
-    pool = "WAN" if row.wan else f"{row.datacenter} (LAN)"
+    pool = "WAN" if row.wan else f"{row.datacenter} (LAN)" + f" [{row.segment}]" * bool(row.segment)
     return [
         f"{pool} error: {row.error}",
         *(f"{node}: {message}" for node, message in sorted((row.messages or {}).items())),

@@ -12,6 +12,7 @@ from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, SMALL_BODY, TEXT, ApiRequest, ApiResponse, HttpError, meta_fields, route
 from model.codec.wire import Wire
 from model.go.json import JsonError, encode_json, from_json, parse_json, to_json
+from model.structs.base import Meta
 from model.structs.catalog_rpc import DatacentersRequest, DCSpecificRequest
 from model.structs.operator import (
     DEFAULT_AUTOPILOT,
@@ -46,6 +47,13 @@ async def raft_configuration(request: ApiRequest) -> Any:
     """The servers that take part in Raft."""
     reply = await request.call("Operator.RaftGetConfiguration", DCSpecificRequest(**request.query_options()))
     return {"Servers": reply.servers or [], "Index": reply.index}
+
+
+@route("GET", "/v1/operator/segment", Operation(query=(DC,), answer=list[str]))
+async def list_segments(request: ApiRequest) -> Any:
+    """The names of the network segments; that of the default one is empty."""
+    names = await request.call("Operator.SegmentList", DCSpecificRequest(datacenter=request.datacenter))
+    return request.json(names, Meta(index=1, known_leader=True), consistency=False)  # The Go client reads these.
 
 
 @route(

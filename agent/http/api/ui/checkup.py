@@ -12,6 +12,7 @@ import time
 from collections.abc import Mapping, Sequence
 
 from agent.clouds.auto_join import is_provider_query
+from agent.cluster.attachment.driver import Attachment
 from agent.config.settings import Config
 from agent.config.version import VERSION
 from agent.diagnostics.catalog_sync import HIDDEN_SERVICE, SyncFacts, SyncFailure
@@ -40,6 +41,7 @@ from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, route
 from eventloop.resolver import resolve_host
 from gossip.addresses import resolve
+from gossip.attached_members import has_gossip
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
 from mesh.services.labels import MAIN_SERVICE
@@ -81,7 +83,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
     agent = request.agent
     await request.require("agent", "read", agent.config.node_name)
     authz = await request.authorizer()
-    members = await agent.delegate.gossip.list_members()
+    members = await agent.delegate.lan_members()
     sidecars = {
         key: qualified(service.proxy.destination_service_id or service.proxy.destination_service_name, key.namespace)
         if authz.within(key.namespace).service_read(service.service)
@@ -172,15 +174,18 @@ async def collect_facts(
     """
     config = agent.config
     others = [member for member in members if member.name != config.node_name and member.status is Status.ALIVE]
-    clients = [member for member in others if parse_server(member) is None]
+    clients = [member for member in others if parse_server(member) is None and has_gossip(member)]
     probed = [member for member in others if parse_server(member) is not None]
     probed += random.sample(clients, min(len(clients), MAX_PROBED))
     dns_name = f"{config.node_name}.node.{config.domain.strip('.')}"
     gossip = agent.delegate.gossip
+    attached_to = gossip.server * gossip.is_attached if isinstance(gossip, Attachment) else None
+    if attached_to == "":
+        probed = []  # They would be called through a server.
     unavailability, clocks, pings, absent, dns_error, certificates = await asyncio.gather(
         _find_leader(agent, may_name),
         asyncio.gather(*(_call_server(agent, member) for member in probed)),
-        asyncio.gather(*(gossip.probe((member.address, member.port), member.name) for member in probed)),
+        asyncio.gather(*(_ping(agent, member) for member in probed)),
         _probe_absent(agent, members),
         _resolve(dns_name),
         asyncio.to_thread(read_certificates, config, agent.security.rules),
@@ -205,7 +210,7 @@ async def collect_facts(
         unreachable=unreachable,
         tls_failures=tls_failures,
         probed=len(probed),
-        health_score=int(agent.delegate.stats()["serf_lan"].get("health_score", "0")),
+        health_score=int(gossip.stats().get("health_score", "0")),
         dns_name=dns_name,
         dns_error=dns_error if unavailability == "" else None,
         dns_port=config.ports.dns,
@@ -218,7 +223,7 @@ async def collect_facts(
         sidecar_problems=_find_sidecar_problems(agent, sidecars),
         grpc_problem=_find_grpc_problem(config),
         security=await collect_security(agent, has_leader=unavailability == ""),
-        joining=JoinFacts(agent.join_failure, gossip.name_conflict, absent),
+        joining=JoinFacts(agent.join_failure, gossip.name_conflict, absent, attached_to, config.gossip.segment),
         datacenter=config.datacenter,
         audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
         has_namespaces=agent.namespaces.enabled,
@@ -227,12 +232,20 @@ async def collect_facts(
     )
 
 
+async def _ping(agent: AgentContext, member: Member) -> str:
+    """Return why a member does not respond in its gossip pool; "" if it does, or this agent is not in that."""
+    pool = agent.delegate.lan_pools.get(member.tags.get("segment", ""))
+    return await pool.probe((member.address, member.port), member.name) if pool is not None else ""
+
+
 async def _probe_absent(agent: AgentContext, members: Sequence[Member]) -> dict[str, str]:
     """Ping the addresses of missing servers and of `retry_join`; return the errors by address.
 
     A server that joins itself counts as joined, so only this shows that the others have another gossip key.
     """
     config, gossip = agent.config, agent.delegate.gossip
+    if isinstance(gossip, Attachment):
+        return {}
     alive = {(member.address, member.port) for member in members if member.status is Status.ALIVE}
     targets = [format_address(row.address, row.port) for row in gossip.servers() if row.status is Status.FAILED]
     targets += [target for target in config.retry_join if not is_provider_query(target)]

@@ -20,6 +20,7 @@ from model.errors import PermissionDenied, RpcError, UnknownMethod
 from model.go.regexp import RegexpError
 from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
+from model.structs.catalog_rpc import ProxyReportsRequest
 
 SECONDS = 20.0
 """Timeout for a whole explanation."""
@@ -120,13 +121,16 @@ async def proxy_reports(request: ApiRequest) -> Any:
     if not service:
         raise HttpError(400, "Missing query parameter: service")
     inspector, datacenter = request.agent.proxy_inspector, request.datacenter
+    args = ProxyReportsRequest(
+        datacenter=datacenter, nodes=nodes, service=service, token=request.token, namespace=request.namespace
+    )
     if datacenter == request.agent.config.datacenter:
         namespace, authz = await request.scope()
         authz.require("service", "write", service)
         query = ProxyQuery(service=service, endpoints=endpoints, namespace=namespace, called=request.param("called"))
-        return request.json(await inspector.collect(query, nodes))
+        return request.json(await inspector.collect(query, args))
     try:
-        return request.json(await inspector.collect_from(datacenter, service, nodes, request.token, request.namespace))
+        return request.json(await inspector.collect_from(args))
     except UnknownMethod:  # That datacenter's servers may be older.
         return request.json([])
 

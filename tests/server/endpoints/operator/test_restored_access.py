@@ -32,7 +32,7 @@ async def create_cluster(root=ROOT, is_invited=True):
     server.members = [ServerMember("id", "node1", "10.0.0.1:8300", "alive")]
     if is_invited:
         certificate = AUTHORITY.certificate
-        server.join_offer = JoinOffer(certificate, certificate, "consul", lambda: "CA KEY", lambda: b"k" * 32, list)
+        server.join_offer = JoinOffer(certificate, certificate, "consul", lambda: "CA KEY", lambda: b"k" * 32)
     return server
 
 

@@ -3,6 +3,8 @@ package clients
 import (
 	"bytes"
 	"io"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -213,4 +215,34 @@ func TestCertificatesAndCoordinates(t *testing.T) {
 	must(t, err)
 	_, _, err = client.ACL().TokenList(nil)
 	check(t, err != nil, "ACLs are off, and yet tokens are listed")
+}
+
+// Against a server of test_segments.py, with three servers and five clients in each segment.
+func TestSegments(t *testing.T) {
+	if os.Getenv("HAS_SEGMENTS") == "" {
+		t.Skip("needs a cluster with segments")
+	}
+	client := connect(t)
+	names, _, err := client.Operator().SegmentList(nil)
+	must(t, err)
+	check(t, strings.Join(names, ",") == ",alpha,beta", "segments: %q", names)
+	sizes := map[string]int{"": 3, "alpha": 8, "beta": 8, api.AllSegments: 13}
+	for segment, size := range sizes {
+		members, err := client.Agent().MembersOpts(api.MembersOpts{Segment: segment})
+		must(t, err)
+		check(t, len(members) == size, "%q has %d members", segment, len(members))
+	}
+	coordinates, _, err := client.Coordinate().Nodes(nil)
+	must(t, err)
+	located := map[string]int{}
+	for _, row := range coordinates {
+		located[row.Segment]++
+	}
+	rings, err := client.Operator().KeyringList(nil)
+	must(t, err)
+	check(t, len(rings) == len(names), "%d keyrings", len(rings))
+	for _, ring := range rings {
+		size := sizes[ring.Segment]
+		check(t, ring.NumNodes == size && located[ring.Segment] == size, "keyring %v, coordinates %v", ring, located)
+	}
 }

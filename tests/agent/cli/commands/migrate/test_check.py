@@ -27,7 +27,7 @@ def found(findings: Any) -> list[tuple[str, str]]:
         (agent_self("1.17.0"), [(MUST, "version")]),
         (agent_self("2.0.0"), [(MUST, "version")]),
         (agent_self(VersionMetadata="ent"), [(MUST, "version")]),
-        (agent_self(SegmentName="alpha"), [(MUST, "segment")]),
+        (agent_self(SegmentName="alpha"), []),
         (agent_self(ConnectMeshGatewayWANFederationEnabled=True), []),
         ({"Config": {"Version": "1.16.4"}}, [(UNKNOWN, "configuration")]),
     ],

@@ -320,6 +320,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("POST", "/v1/operator/keyring"): [Case("", REFUSED, {"Key": "MTIzNDU2Nzg5MDEyMzQ1Ng=="})],
     ("PUT", "/v1/operator/keyring"): [Case("", REFUSED, {"Key": "MTIzNDU2Nzg5MDEyMzQ1Ng=="})],
     ("DELETE", "/v1/operator/keyring"): [Case("", REFUSED, {"Key": "MTIzNDU2Nzg5MDEyMzQ1Ng=="})],
+    ("GET", "/v1/operator/segment"): [Case("", REFUSED)],
     ("GET", "/v1/operator/raft/configuration"): [Case("", REFUSED)],
     ("DELETE", "/v1/operator/raft/peer"): [Case("?id=x", REFUSED), Case("?address=x", REFUSED)],
     ("GET", "/v1/operator/raft/recover"): [Case("", REFUSED)],

@@ -1,0 +1,332 @@
+"""`Attachment`: takes the place of `gossip.driver.Gossip` in an agent without gossip."""
+
+import asyncio
+import contextlib
+import logging
+import math
+import random
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+
+import msgspec
+
+from agent.cluster.attachment.targets import ServerTargets
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
+from eventloop.change_counter import ChangeCounter
+from eventloop.tasks import Tasks, race
+from gossip.attached_members import from_row, select_own_tags
+from gossip.consul import parse_server
+from gossip.core import EventKind, Member, MemberEvent, QueryReceived, Status, UserEvent
+from gossip.driver import Event, JoinError
+from model.codec.wire import Wire, WireError
+from model.compat.log_formats import LogFormat
+from model.errors import DuplicateAgent, NoServers, RpcError, UnknownMethod, classify
+from model.membership import FAILURE_TIMEOUT, NEEDS_NEWER_SERVERS, SESSION_LEASE, AttachmentClaim, LeaveRequest
+from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
+from model.structs.session import SessionSpecificRequest
+from rpc import attachments
+from rpc.attachments import HEARTBEAT, HEARTBEAT_INTERVAL, AgentMessage, Hello, ServerMessage
+from rpc.dial import MULTIPLEXED
+from rpc.frames import FrameReader, encode_frame
+from rpc.pool import Pool
+from rpc.router import Router
+from rpc.session import Stream
+
+log = logging.getLogger("lictor.client")
+
+ECHO_TIMEOUT = 3.0
+"""Seconds after a heartbeat within which the server must send anything. All calls on the connection end with it."""
+URGENT_DIAL_TIMEOUT, DIAL_TIMEOUT = 2.0, 5.0
+MIN_PAUSE, MAX_PAUSE = 0.25, 6.0
+"""Seconds between rounds of attempts, and at a server that has a problem. A new leader waits longer than that."""
+RETURNS_PER_SECOND = 4000
+"""The agents of a lost server spread their first attempts, as if all nodes were to return at this rate."""
+DUPLICATE_AFTER = 8.0
+"""Seconds after which the servers have dropped a dead process's stream, so that a conflict is with a live one."""
+LOG_INTERVAL = 60.0
+_EVENT_KINDS = {Status.ALIVE: EventKind.JOIN, Status.FAILED: EventKind.FAILED, Status.LEFT: EventKind.LEAVE}
+
+
+class Attachment:
+    """Keeps a stream to some server, and keeps `router` at that one. `token` returns the agent's token."""
+
+    name_conflict = ""
+    """Always empty: the servers refuse a second agent, which `problem` explains."""
+
+    def __init__(self, local: Member, pool: Pool, router: Router, token: Callable[[], str]) -> None:
+        self.local = local
+        self.size = 1
+        """The approximate number of agents in the datacenter."""
+        self.server = ""
+        """The name of the server that this agent is connected to."""
+        self.is_attached = False
+        self.log_format: int = LogFormat.RELEASE_0_8
+        """The newest format that the connected server supports."""
+        self._targets = ServerTargets()
+        self._pool = pool
+        self._router = router
+        self._token = token
+        self._process = f"{random.getrandbits(64):x}"
+        self._attempt = 0
+        self._stream: Stream | None = None
+        self._servers: dict[str, Member] = {}
+        self._errors: dict[str, str] = {}
+        self._seen_events: dict[tuple[str, bytes, int], None] = {}
+        self._callbacks: list[Callable[[Event], None]] = []
+        self._backoff = Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS)
+        self._last_attached = self._last_logged = self._last_renewal = -math.inf
+        self._first_attached = self._duplicate_since = math.inf
+        self._connections = ChangeCounter()
+        self._outcomes = ChangeCounter()
+        """Counts the admissions, and the rounds of attempts that have failed."""
+        self._tasks = Tasks(log)
+
+    async def stop(self) -> None:
+        """Stop without leaving."""
+        await self._tasks.close()
+
+    async def leave(self, call: Callable[[str, Wire, None], Awaitable[object]]) -> None:
+        """Have the leader deregister this agent, and attach no more."""
+        if self._first_attached < math.inf:
+            try:
+                await call("Membership.Leave", LeaveRequest(self.local.name, self._process, token=self._token()), None)
+            except RpcError as error:
+                log.warning("cannot leave, so this node will be marked as failed: error=%s", error)
+        await self.stop()
+
+    async def prepare_call(self, method: str, args: Wire, seconds: float) -> Wire:
+        """Return the arguments to send. A write of the own node waits for admission, or raises NoServers.
+
+        Otherwise a refused copy would overwrite its original, and a node could have services but no `serfHealth`.
+        """
+        if method == "Session.Renew" and isinstance(args, SessionSpecificRequest):
+            self._last_renewal = time.monotonic()
+            is_local = args.datacenter.lower() in ("", self.local.tags["dc"])
+            return msgspec.structs.replace(args, attached_node=self.local.name) if is_local else args
+        if isinstance(args, RegisterRequest | DeregisterRequest) and args.node == self.local.name:
+            deadline = time.monotonic() + seconds
+            while not self.is_attached:
+                if not await self._outcomes.wait(seconds=deadline - time.monotonic()):
+                    raise NoServers()
+        return args
+
+    async def wait_for_connection(self, seconds: float) -> None:
+        """Hold a call while this agent is changing servers."""
+        if self._stream is None and self._is_urgent:
+            await self._connections.wait(seconds=seconds)
+
+    async def list_members(self) -> list[Member]:
+        """Return the members that this agent knows without asking: itself and the servers."""
+        return sorted((self.local, *self.servers()), key=lambda member: member.name)
+
+    def on_event(self, callback: Callable[[Event], None]) -> None:
+        """Register a callback for user events, queries, changes of the servers, and this agent's own joining."""
+        self._callbacks.append(callback)
+
+    def servers(self) -> list[Member]:
+        """Return the servers, sorted by name. They count as failed once none has been reached for long."""
+        return list(self._servers.values())
+
+    def list_reachable_servers(self) -> list[Member]:
+        """Return the servers with their RPC ports, if their own addresses work from here."""
+        servers = (member for member in self.servers() if self._targets.is_direct and parse_server(member))
+        return [replace(member, port=int(member.tags["port"])) for member in servers]
+
+    @property
+    def problem(self) -> str:
+        """Why this agent is not attached; "" if it is, or has not tried yet."""
+        places: dict[str, list[str]] = {}
+        for address, error in sorted(self._errors.items()):
+            places.setdefault(error, []).append(address)
+        return "; ".join(f"{', '.join(addresses)}: {error}" for error, addresses in places.items())
+
+    def stats(self) -> dict[str, str]:
+        """Return statistics in the format of `consul info`."""
+        address = "".join(self._router.servers)
+        return {"attached": str(self.is_attached).lower(), "server": self.server, "server_addr": address}
+
+    def respond(self, query: QueryReceived, payload: bytes) -> None:
+        """Respond to a query, unless its stream has ended."""
+        if self._stream is not None and query.fields["attempt"] == self._attempt:
+            self._stream.try_write(encode_frame(AgentMessage(response=(query.fields["number"], payload))))
+
+    async def join(self, addresses: list[str]) -> int:
+        """Add servers at `host:port`, and wait until this agent is attached. Raises JoinError, but keeps trying."""
+        if self.is_attached and not self._targets.has_any(addresses):
+            await self._test_addresses(addresses)
+        self._targets.add(addresses)
+        is_running = bool(self._tasks)
+        if not is_running:
+            self._tasks.keep("staying attached to a server", self._run)
+        for _ in range(1 + is_running):  # The current round lacks the new addresses.
+            if not self.is_attached:
+                await self._outcomes.wait()
+        if not self.is_attached:
+            raise JoinError(self.problem or "no server has responded")
+        return 1
+
+    async def _test_addresses(self, addresses: Iterable[str]) -> None:
+        try:
+            for address in addresses:
+                (await self._pool.dialer.dial(address, MULTIPLEXED, DIAL_TIMEOUT))[1].close()
+        except OSError as error:
+            raise JoinError(str(error)) from None
+
+    @property
+    def _is_urgent(self) -> bool:
+        """Whether the leader may still count this agent as alive."""
+        return time.monotonic() - self._last_attached < FAILURE_TIMEOUT
+
+    async def _run(self) -> None:
+        lost, unresolved = "", dict[str, str]()
+        while True:
+            if not lost:  # Just after a loss there is no time to wait for a name server.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(1.0 if self._is_urgent else None):
+                        unresolved = await self._targets.refresh()
+            addresses, lost, has_waited = self._targets.list_round(lost, self._is_urgent), "", False
+            self._errors = {key: text for key, text in self._errors.items() if key in addresses} | unresolved
+            for address in addresses:
+                before = self._last_attached
+                has_waited |= await self._use_server(address)
+                if self._last_attached != before:
+                    lost = address
+                    break
+            if lost:
+                log.info("lost the attachment, trying again: error=%s", self.problem)
+                holds_lock = time.monotonic() - self._last_renewal < SESSION_LEASE
+                spread = MIN_PAUSE if holds_lock else min(MIN_PAUSE + self.size / RETURNS_PER_SECOND, MAX_PAUSE / 2)
+                await asyncio.sleep(random.random() * spread)
+                continue
+            self._report_failure(is_cut_off=not has_waited)
+            if not has_waited:
+                await asyncio.sleep(self._backoff.next_delay())
+
+    def _report_failure(self, is_cut_off: bool) -> None:
+        self._outcomes.advance()
+        if time.monotonic() - self._last_logged >= LOG_INTERVAL:
+            self._last_logged = time.monotonic()
+            log.warning("cannot attach to a server, will retry: error=%s", self.problem)
+        if is_cut_off and not self._is_urgent:
+            servers = self.servers()
+            self._set_servers(replace(m, status=Status.FAILED) if m.status is Status.ALIVE else m for m in servers)
+
+    async def _use_server(self, address: str) -> bool:
+        """Stay at a server until it is lost; returns True if it was given up because of a problem that it reported.
+
+        Calls use the connection even while the agent is not attached, since stale reads need no leader.
+        """
+        give_up = asyncio.timeout(None)
+        try:
+            async with asyncio.timeout(URGENT_DIAL_TIMEOUT if self._is_urgent else DIAL_TIMEOUT):
+                self._stream = stream = await self._pool.open_stream(address, attachments.METHOD)
+            self._router.update([address])
+            self._connections.advance()
+            stream.session.stop_pinging()
+            stream.try_write(encode_frame(AgentMessage(hello=self._compose_hello())))
+            async with give_up:
+                await race(self._receive(stream, address, give_up), self._send_heartbeats(stream))
+        except UnknownMethod:
+            self._errors[address] = NEEDS_NEWER_SERVERS
+        except (OSError, RpcError, WireError) as error:
+            if give_up.when() is None:
+                text = str(error).removeprefix(f"dial tcp {address}: ").removeprefix(f"{address}: ")
+                self._errors[address] = text.replace("stream reset", "the connection was closed") or "no response"
+        finally:
+            self._set_attached(False)
+            self._stream, self.server = None, ""
+            self._router.update([])
+            self._pool.disconnect(address)
+        return give_up.expired()
+
+    def _compose_hello(self) -> Hello:
+        local, now = self.local, time.monotonic()
+        self._attempt += 1
+        is_duplicate = now - self._duplicate_since >= DUPLICATE_AFTER
+        tags = select_own_tags(local.tags)
+        claim = AttachmentClaim(
+            local.name, local.tags["id"], local.address, tags, self._process, self._attempt, is_duplicate
+        )
+        missed = now - max(self._first_attached, self._last_attached - FAILURE_TIMEOUT)
+        return Hello(claim, local.tags["dc"], self._token(), max(0.0, missed))
+
+    @staticmethod
+    async def _send_heartbeats(stream: Stream) -> None:
+        """Raises TimeoutError. Any data counts as an echo, which may be queued behind a large reply."""
+        while True:
+            reads = stream.session.reads
+            stream.try_write(HEARTBEAT)
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+            if stream.session.reads == reads:
+                await asyncio.sleep(ECHO_TIMEOUT - HEARTBEAT_INTERVAL)
+                if stream.session.reads == reads:
+                    raise TimeoutError
+
+    async def _receive(self, stream: Stream, address: str, give_up: asyncio.Timeout) -> None:
+        messages = FrameReader(ServerMessage, attachments.MAX_SERVER_MESSAGE)
+        while data := await stream.read_urgently():
+            for message in messages.feed(data):
+                if message.servers is not None:
+                    self._on_servers(message, address)
+                if message.problem is not None and not give_up.expired():
+                    self._on_verdict(message.problem, address, give_up)
+                if message.event is not None:
+                    self._on_user_event(message.event)
+                if message.query is not None:
+                    number, name, payload = message.query
+                    self._emit(QueryReceived(name, payload, {"number": number, "attempt": self._attempt}))
+        raise ConnectionResetError("the server has ended the stream")
+
+    def _on_verdict(self, problem: str, address: str, give_up: asyncio.Timeout) -> None:
+        now, may_have_failed = time.monotonic(), time.monotonic() - self._last_attached > FAILURE_TIMEOUT / 2
+        self._set_attached(not problem)
+        if problem:
+            self._errors[address] = problem
+            if isinstance(classify(problem), DuplicateAgent):
+                self._duplicate_since = min(self._duplicate_since, now)
+            if give_up.when() is None:
+                give_up.reschedule(asyncio.get_running_loop().time() + self._backoff.next_delay())
+            return
+        log.info("attached to a server: name=%s address=%s", self.server, address)
+        give_up.reschedule(None)
+        self._first_attached, self._duplicate_since, self._errors = min(self._first_attached, now), math.inf, {}
+        self._backoff.reset()
+        self._outcomes.advance()
+        if may_have_failed:
+            self._emit(MemberEvent(EventKind.JOIN, self.local))
+
+    def _set_attached(self, is_attached: bool) -> None:
+        if self.is_attached or is_attached:
+            self._last_attached = time.monotonic()
+        self.is_attached = is_attached
+
+    def _on_servers(self, message: ServerMessage, address: str) -> None:
+        members = list(map(from_row, message.servers or ()))
+        infos = list(filter(None, map(parse_server, members)))
+        self.server, self.size = message.sender, max(message.nodes, len(members) + 1)
+        self.log_format = next((info.log_format for info in infos if info.name == self.server), LogFormat.RELEASE_0_8)
+        self._targets.advertised = [info.address for info in infos if info.status is Status.ALIVE]
+        self._targets.is_direct = any(info.address == address for info in infos)
+        self._set_servers(members)
+
+    def _set_servers(self, members: Iterable[Member]) -> None:
+        previous, self._servers = self._servers, {member.name: member for member in members}
+        for name, member in self._servers.items():
+            if member != (before := previous.pop(name, None)):
+                is_same_status = before is not None and before.status is member.status
+                kind = EventKind.UPDATE if is_same_status else _EVENT_KINDS.get(member.status, EventKind.UPDATE)
+                self._emit(MemberEvent(kind, member))
+        for member in previous.values():
+            self._emit(MemberEvent(EventKind.REAP, member))
+
+    def _on_user_event(self, event: tuple[str, bytes, int]) -> None:
+        if event not in self._seen_events:
+            self._seen_events[event] = None
+            if len(self._seen_events) > 2 * attachments.MAX_REPLAYED_EVENTS:
+                del self._seen_events[next(iter(self._seen_events))]
+            self._emit(UserEvent(*event, coalesce=False))
+
+    def _emit(self, event: Event) -> None:
+        for callback in self._callbacks:
+            callback(event)

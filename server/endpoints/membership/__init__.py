@@ -1,0 +1,1 @@
+"""The streams of agents without gossip, and the calls about members outside the default gossip pool."""

@@ -1,0 +1,1 @@
+"""The members of a datacenter: its gossip pools, one for each network segment, and its agents without gossip."""
