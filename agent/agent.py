@@ -365,14 +365,14 @@ class Agent:
         if isinstance(event, UserEvent):
             self.events.on_gossip(event)
         elif isinstance(event, MemberEvent) and parse_server(event.member):
-            if event.kind is EventKind.JOIN:
+            if event.kind is EventKind.JOIN and self.config.gossip.is_enabled:
                 # A returning server may lack this node's rows. The delay spreads the load of all agents' syncs.
                 asyncio.get_running_loop().call_later(random.random() * SYNC_SPREAD, self.local.request_full_sync)
             if event.kind in (EventKind.JOIN, EventKind.FAILED, EventKind.LEAVE):
                 self.cache.refresh_now()
             self.remember_servers()
         elif isinstance(event, MemberEvent) and not self.config.gossip.is_enabled:
-            self.local.request_full_sync()  # It is attached again, and its node may have been removed meanwhile.
+            self.local.request_full_sync()  # The leader has not known this agent as alive, so its rows may be gone.
 
     def on_query(self, respond: Callable[[QueryReceived, bytes], None], event: GossipEvent) -> None:
         """Handle the queries among the events of a pool."""

@@ -1,12 +1,13 @@
 """The CPU time of a gossip pool member, encrypted versus plain: at rest, and while events spread.
 
 The members run in this process, each on its own loopback sockets, with LAN timing. The two pools are measured in
-alternating rounds.
+alternating rounds. Then `benchmarks.support.membership` compares agents with and without gossip.
 """
 
 import asyncio
 import time
 
+from benchmarks.support import membership
 from benchmarks.support.measure import Figure, percentile
 from gossip.consul import client_tags
 from gossip.core import LAN, Settings
@@ -83,4 +84,5 @@ async def run(full: bool) -> list[Figure]:
         )
         for events, what in ((0, "at rest"), (EVENTS_PER_SECOND, f"{EVENTS_PER_SECOND} events a second"))
     ]
-    return [*figures, Figure("closing and opening a packet of 1,200 bytes", envelope_cost(50_000), "us")]
+    figures.append(Figure("closing and opening a packet of 1,200 bytes", envelope_cost(50_000), "us"))
+    return [*figures, *(membership.measure(20_000) if full else membership.measure(1000, 10))]

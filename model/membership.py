@@ -29,6 +29,11 @@ _NOTES_PREFIX = "Agent without gossip: "
 _MAX_NOTES = 2048
 
 
+def compute_spread(nodes: int) -> float:
+    """Return the seconds over which the agents without gossip spread their attempts, if the catalog has `nodes`."""
+    return min(nodes / 1000, 30.0)
+
+
 def format_notes(tags: Mapping[str, str]) -> str:
     """Return the notes of `serfHealth` for an agent without gossip; only the leader writes that check."""
     return _NOTES_PREFIX + ", ".join(f"{key}={value}" for key, value in sorted(tags.items()))
@@ -98,6 +103,8 @@ class AttachmentVerdicts(Wire, frozen=True):
 
     is_known: bool = False
     errors: list[str] | None = None
+    joined: list[str] | None = None
+    """The admitted nodes that were not alive before."""
 
 
 class LeaveRequest(Wire, frozen=True):

@@ -9,7 +9,6 @@ from model.membership import AttachmentClaim, MemberRow
 from rpc.frames import encode_frame
 
 METHOD = "Membership.Attach"
-HEARTBEAT_INTERVAL = 2.0
 MAX_AGENT_MESSAGE = 8 << 10
 MAX_SERVER_MESSAGE = 256 << 10
 MAX_REPLAYED_EVENTS = 256
@@ -36,6 +35,8 @@ class ServerMessage(msgspec.Struct, omit_defaults=True, gc=False):
 
     problem: str | None = None
     """Why the agent is not attached, and should try another server soon; "" once the leader has admitted it."""
+    has_joined: bool = False
+    """With an admission: the leader has not known the agent as alive, so the catalog may lack its services."""
     servers: list[MemberRow] | None = None
     sender: str = ""
     nodes: int = 0

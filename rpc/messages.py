@@ -16,6 +16,7 @@ from model.codec.wire import Wire, WireError, decoded_size, from_wire, pack_buil
 from model.methods import METHODS
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
+from rpc import attachments
 
 MAX_MESSAGE = 64 << 20
 MAX_CLIENT = 64
@@ -24,7 +25,9 @@ ESTIMATE_THRESHOLD = 64 << 10
 """Bytes above which the size of a value in memory is estimated."""
 MAX_HEADER = 80
 _METHOD_KEY = pack_builtins("ServiceMethod")
-_URGENT = frozenset(name.encode() for name, method in METHODS.items() if method.is_urgent)
+_URGENT = frozenset(name.encode() for name, method in METHODS.items() if method.is_urgent) | {
+    attachments.METHOD.encode()
+}
 VALUES_PER_CHARGE = 16
 """Decoding this many values of a reply costs one unit of budget."""
 MIN_SAMPLED_ROWS = 100

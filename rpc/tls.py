@@ -11,8 +11,8 @@ import logging
 import ssl
 import sys
 from collections.abc import Callable
-from functools import partial
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 from eventloop.fairness import defer, is_time_left
 from model.go.errors import accept_text, format_address
@@ -199,6 +199,42 @@ class TlsTransport(asyncio.Transport):
         self._tls_protocol.raw_transport.set_write_buffer_limits(high, low)
 
 
+class _HandshakeQueue:
+    """The steps of handshakes that wait for one event loop.
+
+    Under overload, the oldest clients are about to give up, and serving them first would complete no handshake at all.
+    So those that have begun go first, and then the newest.
+    """
+
+    def __init__(self) -> None:
+        self._begun: dict[TlsProtocol, bytes] = {}
+        self._new: dict[TlsProtocol, bytes] = {}
+        self._is_scheduled = False
+
+    def add(self, protocol: "TlsProtocol", data: bytes, has_begun: bool) -> None:
+        (self._begun if has_begun else self._new)[protocol] = data
+        self._schedule()
+
+    def discard(self, protocol: "TlsProtocol") -> None:
+        self._begun.pop(protocol, None)
+        self._new.pop(protocol, None)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled and (self._begun or self._new):
+            self._is_scheduled = True
+            defer(self._run_next)
+
+    def _run_next(self) -> None:
+        self._is_scheduled = False
+        if waiting := self._begun or self._new:
+            protocol, data = waiting.popitem()
+            self._schedule()
+            protocol.resume_handshake(data)
+
+
+_handshakes: WeakKeyDictionary[asyncio.AbstractEventLoop, _HandshakeQueue] = WeakKeyDictionary()
+
+
 class TlsProtocol(asyncio.Protocol):
     """Runs TLS on a connection; the protocol above is connected once the handshake is done.
 
@@ -227,6 +263,8 @@ class TlsProtocol(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._on_close = on_close
         self._preamble = preamble
+        self._queue: _HandshakeQueue | None = None
+        self._has_begun = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the handshake."""
@@ -244,9 +282,11 @@ class TlsProtocol(asyncio.Protocol):
             self._process(data)
         else:
             self.raw_transport.pause_reading()
-            defer(partial(self._process_later, data))
+            self._queue = _handshakes.setdefault(asyncio.get_running_loop(), _HandshakeQueue())
+            self._queue.add(self, data, self._has_begun)
 
-    def _process_later(self, data: bytes) -> None:
+    def resume_handshake(self, data: bytes) -> None:
+        """Process bytes that have had to wait."""
         if not self.raw_transport.is_closing():
             self.raw_transport.resume_reading()
             self._process(data)
@@ -260,8 +300,10 @@ class TlsProtocol(asyncio.Protocol):
             self._fail(error)
             return
         self._flush()
-        if self.tls.is_open and not was_open:
-            self._on_handshake_done()
+        if not was_open:
+            self._has_begun = True
+            if self.tls.is_open:
+                self._on_handshake_done()
         if plaintext:
             self.upper_protocol.data_received(plaintext)
         if self.tls.has_ended and not self.raw_transport.is_closing() and not self.upper_protocol.eof_received():
@@ -274,6 +316,8 @@ class TlsProtocol(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the end; without close_notify that is an error, since data may be missing."""
         self._stop_timer()
+        if self._queue is not None:
+            self._queue.discard(self)
         self._on_close()
         if self.tls.is_open:
             truncation = (

@@ -62,8 +62,8 @@ class Echo(Broadcasts):
 class Speaker(Gossip):
     """The gossip member that represents all simulated agents."""
 
-    def __init__(self) -> None:
-        super().__init__(Settings("speaker", HOST, 0, client_tags(str(uuid.uuid4()), "dc1", "1.16.4")), HOST)
+    def __init__(self, name: str = "speaker") -> None:
+        super().__init__(Settings(name, HOST, 0, client_tags(str(uuid.uuid4()), "dc1", "1.16.4")), HOST)
         self.claims: dict[str, AliveClaim] = {}
         self.real: set[str] = set()
         self.accusations = {"suspected": 0, "called dead": 0}

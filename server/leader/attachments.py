@@ -33,7 +33,7 @@ class AttachmentTimeouts:
                 await asyncio.sleep(TICK * TICKS_PER_REAPING)
             for _ in range(TICKS_PER_REAPING):
                 await asyncio.sleep(TICK)
-                table.tick()
+                table.tick(len(context.fsm.store.catalog.nodes))
             slices = Slices()
             for name in table.list_gone():
                 table.reap(name, find_stored_agent(context.fsm.store, name, context.datacenter) is not None)

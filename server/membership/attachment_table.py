@@ -4,7 +4,6 @@ An agent is alive while a server holds its stream, and for `FAILURE_TIMEOUT` aft
 """
 
 import contextlib
-import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from itertools import islice
@@ -13,15 +12,15 @@ from gossip.core import LAN, Member, Status
 from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
 from model.errors import DuplicateAgent, RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
-from model.membership import FAILURE_TIMEOUT, AttachmentClaim, Detachment
+from model.membership import FAILURE_TIMEOUT, AttachmentClaim, Detachment, compute_spread
 from model.names import NodeName
 
 REPORT_TIMEOUT = 4.0
-"""Seconds without a report after which a server no longer vouches for its agents."""
+"""Seconds without a report after which the streams of a server no longer keep out restarted agents."""
 MAX_STEP = 1.0
 """The most seconds that count between two calls: a leader that was paused could not receive any reports."""
-SURGE, SURGE_WINDOW, MAX_POSTPONEMENT = 50, 3.0, 60.0
-"""While this many agents return within the window, others may still be queueing, so their failure is postponed."""
+SURGE, SURGE_WINDOW, MAX_POSTPONEMENT = 50, 3.0, 120.0
+"""If this many agents return within the window, others are waiting for their turn, so all failures are postponed."""
 CHANGES_PER_TICK = 1000
 
 ReporterKey = tuple[str, int]
@@ -65,6 +64,7 @@ class AttachmentTable:
         self._gone: dict[str, _Entry] = {}
         self._live_ids: dict[str, str] = {}
         self._reporters: dict[ReporterKey, _Reporter] = {}
+        self._postponed_until = 0.0
         self._returns: dict[str, float] = {}
         """The last `SURGE` agents that were claimed again, and when."""
 
@@ -90,7 +90,9 @@ class AttachmentTable:
     def is_held(self, name: str) -> bool:
         """Return whether a server has the stream of an agent."""
         entry = self._entries.get(NodeName(name))
-        return entry is not None and entry.reporter is not None
+        if entry is None or entry.reporter is None:
+            return False
+        return self._now() - self._reporters[entry.reporter].last_report < REPORT_TIMEOUT
 
     def load(self, member: Member) -> None:
         """Add an agent from the catalog. A live one gets the whole timeout."""
@@ -108,8 +110,11 @@ class AttachmentTable:
         self._reporters.setdefault(key, _Reporter(0.0)).last_report = self._now()
         return True
 
-    def attach(self, reporter: ReporterKey, claim: AttachmentClaim, member: Member) -> None:
-        """Let a server hold an agent, in a report that has begun. Raises RpcError if it conflicts with a live one."""
+    def attach(self, reporter: ReporterKey, claim: AttachmentClaim, member: Member) -> bool:
+        """Let a server hold an agent, in a report that has begun; returns whether it was not alive before.
+
+        Raises RpcError if it conflicts with a live one.
+        """
         key, order, now = NodeName(claim.node), (claim.attempt, reporter[1]), self._now()
         if self._live_ids.get(claim.id, key) != key:
             raise RpcError(f"another live node has the ID {claim.id}: delete node-id in the data directory of the copy")
@@ -131,15 +136,15 @@ class AttachmentTable:
         self._live_ids[claim.id] = key
         if member != previous:
             self.on_change(member)
+        return previous is None
 
-    @staticmethod
-    def _check_successor(entry: _Entry, claim: AttachmentClaim, order: tuple[int, int]) -> None:
+    def _check_successor(self, entry: _Entry, claim: AttachmentClaim, order: tuple[int, int]) -> None:
         if entry.member.tags["id"] != claim.id:
             raise RpcError(f"the name {claim.node} belongs to the live node at {entry.member.address}")
         if entry.process == claim.process:
             if order < entry.order:
                 raise RpcError("the agent has a newer stream")
-        elif entry.reporter is not None or claim.is_duplicate:  # Otherwise it has restarted, or this leader is new.
+        elif self.is_held(claim.node) or claim.is_duplicate:  # Otherwise it has restarted, or this leader is new.
             raise DuplicateAgent(f"it is running at {entry.member.address}")
 
     def detach(self, detachment: Detachment) -> None:
@@ -184,16 +189,17 @@ class AttachmentTable:
         elif self._now() >= entry.deadline:
             self._end(key, entry, Status.NONE)
 
-    def tick(self) -> None:
-        """Fail the agents whose time is over. Call it more often than every `MAX_STEP` while there are any."""
+    def tick(self, nodes: int) -> None:
+        """Fail the agents whose time is over, given the catalog's size. Call it at least every `MAX_STEP`."""
         now = self._now()
         for reporter_key, reporter in list(self._reporters.items()):
-            if now - reporter.last_report >= REPORT_TIMEOUT:
+            if now - reporter.last_report >= FAILURE_TIMEOUT + compute_spread(len(reporter.agents)):
                 for key, entry in list(reporter.agents.items()):
-                    self._release(key, entry, reporter.last_report + FAILURE_TIMEOUT)
+                    self._release(key, entry, now)
                 del self._reporters[reporter_key]
-        surge_began = next(iter(self._returns.values())) if len(self._returns) >= SURGE else -math.inf
-        limit = now - MAX_POSTPONEMENT if now - surge_began < SURGE_WINDOW else now
+        if len(self._returns) >= SURGE and now - next(iter(self._returns.values())) < SURGE_WINDOW:
+            self._postponed_until = now + SURGE_WINDOW + 2 * compute_spread(nodes)
+        limit = now - MAX_POSTPONEMENT if now < self._postponed_until else now
         overdue = ((key, entry) for key, entry in self._unheld.items() if entry.deadline <= limit)
         for key, entry in list(islice(overdue, CHANGES_PER_TICK)):
             self._end(key, entry, Status.FAILED)

@@ -1,16 +1,24 @@
 """`Attachment`: takes the place of `gossip.driver.Gossip` in an agent without gossip."""
 
 import asyncio
-import contextlib
 import logging
 import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
+from typing import Literal
 
 import msgspec
 
+from agent.cluster.attachment.pace import (
+    DIAL_TIMEOUT,
+    MAX_PAUSE,
+    MIN_HEARTBEAT,
+    MIN_PAUSE,
+    Pace,
+    choose_pace,
+)
 from agent.cluster.attachment.targets import ServerTargets
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.change_counter import ChangeCounter
@@ -26,7 +34,7 @@ from model.membership import FAILURE_TIMEOUT, NEEDS_NEWER_SERVERS, SESSION_LEASE
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.session import SessionSpecificRequest
 from rpc import attachments
-from rpc.attachments import HEARTBEAT, HEARTBEAT_INTERVAL, AgentMessage, Hello, ServerMessage
+from rpc.attachments import HEARTBEAT, AgentMessage, Hello, ServerMessage
 from rpc.dial import MULTIPLEXED
 from rpc.frames import FrameReader, encode_frame
 from rpc.pool import Pool
@@ -35,14 +43,7 @@ from rpc.session import Stream
 
 log = logging.getLogger("lictor.client")
 
-ECHO_TIMEOUT = 3.0
-"""Seconds after a heartbeat within which the server must send anything. All calls on the connection end with it."""
-URGENT_DIAL_TIMEOUT, DIAL_TIMEOUT = 2.0, 5.0
-MIN_PAUSE, MAX_PAUSE = 0.25, 6.0
-"""Seconds between rounds of attempts, and at a server that has a problem. A new leader waits longer than that."""
-RETURNS_PER_SECOND = 4000
-"""The agents of a lost server spread their first attempts, as if all nodes were to return at this rate."""
-DUPLICATE_AFTER = 8.0
+DUPLICATE_AFTER = 9.0
 """Seconds after which the servers have dropped a dead process's stream, so that a conflict is with a live one."""
 LOG_INTERVAL = 60.0
 _EVENT_KINDS = {Status.ALIVE: EventKind.JOIN, Status.FAILED: EventKind.FAILED, Status.LEFT: EventKind.LEAVE}
@@ -69,6 +70,8 @@ class Attachment:
         self._token = token
         self._process = f"{random.getrandbits(64):x}"
         self._attempt = 0
+        self._needs_sync = True
+        """Whether the catalog may be behind this agent, as it is at the start."""
         self._stream: Stream | None = None
         self._servers: dict[str, Member] = {}
         self._errors: dict[str, str] = {}
@@ -108,6 +111,7 @@ class Attachment:
             deadline = time.monotonic() + seconds
             while not self.is_attached:
                 if not await self._outcomes.wait(seconds=deadline - time.monotonic()):
+                    self._needs_sync = True
                     raise NoServers()
         return args
 
@@ -178,30 +182,37 @@ class Attachment:
         """Whether the leader may still count this agent as alive."""
         return time.monotonic() - self._last_attached < FAILURE_TIMEOUT
 
+    @property
+    def _pace(self) -> Pace:
+        """An agent that renews sessions has no time to be considerate."""
+        holds_lock = time.monotonic() - self._last_renewal < SESSION_LEASE
+        return choose_pace(1 if holds_lock else self.size, self._is_urgent)
+
+    def _choose_pause(self) -> float:
+        return self._backoff.next_delay() + random.random() * self._pace.spread
+
     async def _run(self) -> None:
-        lost, unresolved = "", dict[str, str]()
+        lost, unresolved = "", await self._targets.refresh()
         while True:
-            if not lost:  # Just after a loss there is no time to wait for a name server.
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(1.0 if self._is_urgent else None):
-                        unresolved = await self._targets.refresh()
-            addresses, lost, has_waited = self._targets.list_round(lost, self._is_urgent), "", False
+            addresses, endings, before = self._targets.list_round(lost, self._is_urgent), set(), self._last_attached
             self._errors = {key: text for key, text in self._errors.items() if key in addresses} | unresolved
             for address in addresses:
-                before = self._last_attached
-                has_waited |= await self._use_server(address)
+                endings.add(ending := await self._use_server(address))
                 if self._last_attached != before:
                     lost = address
+                    log.info("lost the attachment, trying again: error=%s", self.problem)
+                    # Only a closed connection is noticed by all of a server's agents at once.
+                    await asyncio.sleep(
+                        random.random() * (self._pace.first_spread if ending == "closed" else MIN_PAUSE)
+                    )
                     break
-            if lost:
-                log.info("lost the attachment, trying again: error=%s", self.problem)
-                holds_lock = time.monotonic() - self._last_renewal < SESSION_LEASE
-                spread = MIN_PAUSE if holds_lock else min(MIN_PAUSE + self.size / RETURNS_PER_SECOND, MAX_PAUSE / 2)
-                await asyncio.sleep(random.random() * spread)
-                continue
-            self._report_failure(is_cut_off=not has_waited)
-            if not has_waited:
-                await asyncio.sleep(self._backoff.next_delay())
+                if ending == "timeout" and address != addresses[-1]:
+                    await asyncio.sleep(random.random() * self._pace.spread)
+            else:
+                self._report_failure(is_cut_off="problem" not in endings)
+                if "problem" not in endings:  # Otherwise it has waited at that server.
+                    await asyncio.sleep(self._choose_pause())
+                unresolved = await self._targets.refresh(self._is_urgent)
 
     def _report_failure(self, is_cut_off: bool) -> None:
         self._outcomes.advance()
@@ -212,14 +223,14 @@ class Attachment:
             servers = self.servers()
             self._set_servers(replace(m, status=Status.FAILED) if m.status is Status.ALIVE else m for m in servers)
 
-    async def _use_server(self, address: str) -> bool:
-        """Stay at a server until it is lost; returns True if it was given up because of a problem that it reported.
+    async def _use_server(self, address: str) -> Literal["closed", "timeout", "problem"]:
+        """Stay at a server until it is lost, or has reported a problem for a while; returns which.
 
         Calls use the connection even while the agent is not attached, since stale reads need no leader.
         """
-        give_up = asyncio.timeout(None)
+        give_up, is_silent = asyncio.timeout(None), False
         try:
-            async with asyncio.timeout(URGENT_DIAL_TIMEOUT if self._is_urgent else DIAL_TIMEOUT):
+            async with asyncio.timeout(self._pace.dial_timeout):
                 self._stream = stream = await self._pool.open_stream(address, attachments.METHOD)
             self._router.update([address])
             self._connections.advance()
@@ -229,7 +240,8 @@ class Attachment:
                 await race(self._receive(stream, address, give_up), self._send_heartbeats(stream))
         except UnknownMethod:
             self._errors[address] = NEEDS_NEWER_SERVERS
-        except (OSError, RpcError, WireError) as error:
+        except (OSError, RpcError) as error:
+            is_silent = isinstance(error, TimeoutError)
             if give_up.when() is None:
                 text = str(error).removeprefix(f"dial tcp {address}: ").removeprefix(f"{address}: ")
                 self._errors[address] = text.replace("stream reset", "the connection was closed") or "no response"
@@ -238,7 +250,7 @@ class Attachment:
             self._stream, self.server = None, ""
             self._router.update([])
             self._pool.disconnect(address)
-        return give_up.expired()
+        return "problem" if give_up.expired() else "timeout" if is_silent else "closed"
 
     def _compose_hello(self) -> Hello:
         local, now = self.local, time.monotonic()
@@ -251,49 +263,61 @@ class Attachment:
         missed = now - max(self._first_attached, self._last_attached - FAILURE_TIMEOUT)
         return Hello(claim, local.tags["dc"], self._token(), max(0.0, missed))
 
-    @staticmethod
-    async def _send_heartbeats(stream: Stream) -> None:
+    async def _send_heartbeats(self, stream: Stream) -> None:
         """Raises TimeoutError. Any data counts as an echo, which may be queued behind a large reply."""
         while True:
             reads = stream.session.reads
             stream.try_write(HEARTBEAT)
-            await asyncio.sleep(HEARTBEAT_INTERVAL)
+            await asyncio.sleep(MIN_HEARTBEAT)
             if stream.session.reads == reads:
-                await asyncio.sleep(ECHO_TIMEOUT - HEARTBEAT_INTERVAL)
+                await asyncio.sleep(self._pace.echo_timeout - MIN_HEARTBEAT)
                 if stream.session.reads == reads:
                     raise TimeoutError
+            elif rest := self._pace.heartbeat - MIN_HEARTBEAT:
+                await asyncio.sleep(rest)
 
     async def _receive(self, stream: Stream, address: str, give_up: asyncio.Timeout) -> None:
         messages = FrameReader(ServerMessage, attachments.MAX_SERVER_MESSAGE)
-        while data := await stream.read_urgently():
-            for message in messages.feed(data):
-                if message.servers is not None:
-                    self._on_servers(message, address)
-                if message.problem is not None and not give_up.expired():
-                    self._on_verdict(message.problem, address, give_up)
-                if message.event is not None:
-                    self._on_user_event(message.event)
-                if message.query is not None:
-                    number, name, payload = message.query
-                    self._emit(QueryReceived(name, payload, {"number": number, "attempt": self._attempt}))
+
+        def on_data(data: bytes) -> None:
+            try:
+                for message in messages.feed(data):
+                    self._on_message(message, address, give_up)
+            except WireError as error:
+                log.warning("cannot read a message of a server: address=%s error=%s", address, error)
+                stream.abort()
+
+        await stream.read_into(on_data)
         raise ConnectionResetError("the server has ended the stream")
 
-    def _on_verdict(self, problem: str, address: str, give_up: asyncio.Timeout) -> None:
-        now, may_have_failed = time.monotonic(), time.monotonic() - self._last_attached > FAILURE_TIMEOUT / 2
+    def _on_message(self, message: ServerMessage, address: str, give_up: asyncio.Timeout) -> None:
+        if message.servers is not None:
+            self._on_servers(message, address)
+        if message.problem is not None and not give_up.expired():
+            self._on_verdict(message.problem, message.has_joined, address, give_up)
+        if message.event is not None:
+            self._on_user_event(message.event)
+        if message.query is not None:
+            number, name, payload = message.query
+            self._emit(QueryReceived(name, payload, {"number": number, "attempt": self._attempt}))
+
+    def _on_verdict(self, problem: str, has_joined: bool, address: str, give_up: asyncio.Timeout) -> None:
+        now = time.monotonic()
         self._set_attached(not problem)
         if problem:
             self._errors[address] = problem
             if isinstance(classify(problem), DuplicateAgent):
                 self._duplicate_since = min(self._duplicate_since, now)
             if give_up.when() is None:
-                give_up.reschedule(asyncio.get_running_loop().time() + self._backoff.next_delay())
+                give_up.reschedule(asyncio.get_running_loop().time() + self._choose_pause())
             return
         log.info("attached to a server: name=%s address=%s", self.server, address)
         give_up.reschedule(None)
         self._first_attached, self._duplicate_since, self._errors = min(self._first_attached, now), math.inf, {}
         self._backoff.reset()
         self._outcomes.advance()
-        if may_have_failed:
+        if has_joined or self._needs_sync:
+            self._needs_sync = False
             self._emit(MemberEvent(EventKind.JOIN, self.local))
 
     def _set_attached(self, is_attached: bool) -> None:
@@ -329,4 +353,7 @@ class Attachment:
 
     def _emit(self, event: Event) -> None:
         for callback in self._callbacks:
-            callback(event)
+            try:
+                callback(event)
+            except Exception:
+                log.exception("cannot handle an event from a server")

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from gossip.addresses import resolve, split_target
 from model.go.errors import format_address
 
-RESOLVE_TIMEOUT = 5.0
+URGENT_RESOLVE_TIMEOUT, RESOLVE_TIMEOUT = 1.0, 15.0
 MAX_CONFIGURED = 64
 
 
@@ -37,13 +37,13 @@ class ServerTargets:
     def has_any(self, addresses: Iterable[str]) -> bool:
         return not self._resolved.keys().isdisjoint(addresses)
 
-    async def refresh(self) -> dict[str, str]:
+    async def refresh(self, is_urgent: bool = False) -> dict[str, str]:
         """Resolve the names again; returns the errors. A name keeps its last addresses while it does not resolve."""
         errors = {}
 
         async def refresh(name: str) -> None:
             try:
-                async with asyncio.timeout(RESOLVE_TIMEOUT):
+                async with asyncio.timeout(URGENT_RESOLVE_TIMEOUT if is_urgent else RESOLVE_TIMEOUT):
                     self._resolved[name] = [format_address(*place) for place in await resolve(name, 0)]
             except OSError as error:
                 errors[name] = str(error) or "the name server is not responding"
@@ -52,7 +52,7 @@ class ServerTargets:
         return errors
 
     def list_round(self, lost: str, is_urgent: bool) -> list[str]:
-        """Return the addresses to try next, with the one that was just `lost` last.
+        """Return the addresses to try next, with the one that was `lost` last.
 
         `is_urgent`: the agent has not failed yet, and has no time for addresses that have never worked.
         """

@@ -62,18 +62,20 @@ async def report(context: Context, args: AttachmentReport) -> AttachmentVerdicts
         return AttachmentVerdicts()
     for detachment in args.detachments or ():
         table.detach(detachment)
-    errors, older = [], sorted(find_older_servers(context, LogFormat.RELEASE_0_8)) if args.claims else []
+    errors, joined = [], []
+    older = sorted(find_older_servers(context, LogFormat.RELEASE_0_8)) if args.claims else []
     for claim in args.claims or ():
         try:
             if older and table.find(claim.node) is None:  # As a leader, it would remove the node.
                 raise RpcError(f"{NEEDS_NEWER_SERVERS}: upgrade {', '.join(older)} first")
             _check_conflicts(context, claim)
             member = compose_member(claim.node, claim.id, claim.address, context.datacenter, claim.tags or {})
-            table.attach(reporter, claim, member)
+            if table.attach(reporter, claim, member):
+                joined.append(claim.node)
             errors.append("")
         except RpcError as error:
             errors.append(error.text)
-    return AttachmentVerdicts(True, errors)
+    return AttachmentVerdicts(True, errors, joined)
 
 
 def _check_conflicts(context: Context, claim: AttachmentClaim) -> None:

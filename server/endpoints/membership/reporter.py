@@ -7,15 +7,23 @@ from itertools import islice
 from typing import Protocol
 
 from eventloop.fairness import Slices
+from eventloop.tasks import race
 from model.errors import NoLeader, RpcError, UnknownMethod
-from model.membership import NEEDS_NEWER_SERVERS, AttachmentClaim, AttachmentReport, AttachmentVerdicts, Detachment
+from model.membership import (
+    NEEDS_NEWER_SERVERS,
+    AttachmentClaim,
+    AttachmentReport,
+    AttachmentVerdicts,
+    Detachment,
+    compute_spread,
+)
 from server.endpoints.membership.calls import MAX_CHANGES
 from server.query.context import Context
 
 REPORT_INTERVAL = 1.0
 MIN_PAUSE = 0.02
 RETRY_PAUSE = 0.1
-CALL_TIMEOUT = 1.5
+LEADER_CHECK_INTERVAL = 0.25
 ISOLATION_TIMEOUT = 3.0
 """Seconds of failing reports after which the agents should try other servers, which may have a leader."""
 
@@ -25,7 +33,7 @@ class Claimant(Protocol):
 
     claim: AttachmentClaim
 
-    def set_problem(self, problem: str) -> None:
+    def set_problem(self, problem: str, has_joined: bool = False) -> None:
         """Tell the agent why it is not attached for now; "" if it is."""
 
     def refuse(self, reason: str) -> None:
@@ -70,7 +78,7 @@ class AttachmentReporter:
             failing_since = min(failing_since, clock())
             try:
                 is_first, failing_since = not await self._report(server, generation, is_first), math.inf
-            except (RpcError, TimeoutError) as error:
+            except RpcError as error:
                 is_first = True
                 if clock() - failing_since >= ISOLATION_TIMEOUT:
                     await self._announce(error)
@@ -85,7 +93,7 @@ class AttachmentReporter:
         await asyncio.sleep(MIN_PAUSE if len(self._unreported) < MAX_CHANGES else 0)
 
     async def _report(self, server: str, generation: int, is_first: bool) -> bool:
-        """Send some changes; returns whether the leader knows the generation. Raises RpcError, TimeoutError."""
+        """Send some changes; returns whether the leader knows the generation. Raises RpcError."""
         now, detachments = asyncio.get_running_loop().time(), []
         for key in list(islice(self._detachments, MAX_CHANGES)):
             attempt, last_seen = self._detachments.pop(key)
@@ -95,15 +103,27 @@ class AttachmentReporter:
             del self._unreported[claimant]
         claims = [claimant.claim for claimant in batch]
         args = AttachmentReport(server, generation, is_first, claims, detachments, self._context.management_secret)
-        async with asyncio.timeout(CALL_TIMEOUT):
-            verdicts: AttachmentVerdicts = await self._context.call("Membership.Report", args)
+        verdicts: AttachmentVerdicts = await race(self._context.call("Membership.Report", args), self._watch_leader())
+        joined = set(verdicts.joined or ())
         for claimant, error in zip(batch, verdicts.errors or (), strict=False):
-            if claimant in self._claimants:
-                claimant.refuse(error) if error else claimant.set_problem("")
+            if claimant in self._claimants and error:
+                claimant.refuse(error)
+            elif claimant in self._claimants:
+                claimant.set_problem("", claimant.claim.node in joined)
         return verdicts.is_known
 
-    async def _announce(self, error: RpcError | TimeoutError) -> None:
-        problem, slices = str(error) or NoLeader.TEXT, Slices()
+    async def _watch_leader(self) -> None:
+        """Raise RpcError once a report is in vain. A busy leader gets time, since starting again would add to its load."""
+        clock, raft = asyncio.get_running_loop().time, self._context.raft
+        leader, deadline = raft.leader, clock() + ISOLATION_TIMEOUT + compute_spread(len(self._claimants))
+        while clock() < deadline:
+            await asyncio.sleep(LEADER_CHECK_INTERVAL)
+            if leader is None or raft.leader != leader:
+                break
+        raise NoLeader()
+
+    async def _announce(self, error: RpcError) -> None:
+        problem, slices = error.text, Slices()
         if isinstance(error, UnknownMethod):
             problem = f"{NEEDS_NEWER_SERVERS}: upgrade the leader first"
         for claimant in list(self._claimants):

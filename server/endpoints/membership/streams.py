@@ -32,7 +32,7 @@ from server.query.context import Context
 
 log = logging.getLogger("lictor.server")
 
-SILENCE_TIMEOUT = 7.0
+SILENCE_TIMEOUT = 8.0
 """Seconds without a heartbeat after which a connection is closed. Those of refused agents do not count."""
 RECHECK_INTERVAL = 30.0
 """Seconds between the checks of an attached agent's token."""
@@ -67,6 +67,7 @@ class AgentStream:
         self._on_admission = on_admission
         self._messages = FrameReader(AgentMessage, MAX_AGENT_MESSAGE)
         self._problem: str | None = None
+        self._servers = b""
         self.client = client
         self.claim = AttachmentClaim()
         self.hello: Hello | None = None
@@ -89,7 +90,15 @@ class AgentStream:
                 self._owner.on_response(self, *message.response)
         if self.is_listed:
             self._owner.on_heartbeat(self)
-        self.send(HEARTBEAT)
+        self.send_echo()
+
+    def send_echo(self) -> None:
+        """Respond to a heartbeat, with the servers if they have changed."""
+        if self.is_listed and self._servers is not self._owner.servers:
+            self._servers = self._owner.servers
+            self.send(self._servers)
+        else:
+            self.send(HEARTBEAT)
 
     def send(self, frame: bytes) -> None:
         """Send a message. An agent that is a whole window behind has to attach again."""
@@ -99,11 +108,11 @@ class AgentStream:
     def disconnect(self) -> None:
         self._stream.session.abort()
 
-    def set_problem(self, problem: str) -> None:
-        if problem == self._problem:
+    def set_problem(self, problem: str, has_joined: bool = False) -> None:
+        if problem == self._problem and not has_joined:
             return
         self._problem = problem
-        self.send(encode_frame(ServerMessage(problem=problem)))
+        self.send(encode_frame(ServerMessage(problem=problem, has_joined=has_joined)))
         if not problem:
             self._on_admission()
             self.claim = msgspec.structs.replace(self.claim, is_duplicate=False)
@@ -124,8 +133,10 @@ class AgentStreams:
         self._by_name: dict[str, list[AgentStream]] = {}
         self._silence = Timeouts(SILENCE_TIMEOUT, AgentStream.disconnect)
         self._events: deque[tuple[float, bytes]] = deque(maxlen=MAX_REPLAYED_EVENTS)
-        self._news: asyncio.Queue[bytes | None] = asyncio.Queue()
-        """Frames for all agents; None stands for the current servers."""
+        self._unsent_events: asyncio.Queue[bytes] = asyncio.Queue()
+        self.servers = b""
+        """The message with the current servers; empty while no agent needs it."""
+        self._announced_nodes = 0
         self._query_numbers = itertools.count(1)
         self._queries: dict[int, Callable[[AgentStream, bytes], None]] = {}
         self._log_limit = TokenBucket(0.5, 20, time.monotonic())
@@ -136,7 +147,7 @@ class AgentStreams:
     def start(self, spawn: Callable[[str, Callable[[], Awaitable[None]]], None]) -> None:
         """Start the background tasks."""
         spawn("reporting attached agents", self._reporter.run)
-        spawn("sending news to attached agents", self._send_news_forever)
+        spawn("sending events to attached agents", self._send_events_forever)
         if self._context.acl.enabled:
             spawn("rechecking the tokens of attached agents", self._recheck_tokens_forever)
 
@@ -159,7 +170,7 @@ class AgentStreams:
 
     async def admit(self, agent: AgentStream, hello: Hello) -> None:
         """Check an agent, and pass its claim on to the leader."""
-        await checkpoint()
+        await checkpoint(is_urgent=True)
         context, key = self._context, NodeName(hello.claim.node)
         try:
             await self._authorize(hello)
@@ -176,8 +187,11 @@ class AgentStreams:
         agent.is_listed = True
         self._by_name.setdefault(key, []).append(agent)
         self._reporter.add(agent)
+        if not self.servers or not 0.8 < (len(context.fsm.store.catalog.nodes) + 1) / (self._announced_nodes + 1) < 1.2:
+            self.on_server_event()  # All agents pace themselves by that size.
+        agent.send_echo()
         since = time.monotonic() - min(MAX_EVENT_AGE, hello.missed)
-        agent.send(b"".join((self._encode_servers(), *(frame for when, frame in self._events if when > since))))
+        agent.send(b"".join(frame for when, frame in self._events if when > since))
 
     async def _authorize(self, hello: Hello) -> None:
         context, claim = self._context, hello.claim
@@ -229,23 +243,23 @@ class AgentStreams:
         frame = encode_frame(ServerMessage(event=(name, event.payload, event.ltime)))
         self._events.append((time.monotonic(), frame))
         if self._by_name:
-            self._news.put_nowait(frame)
+            self._unsent_events.put_nowait(frame)
 
     def on_server_event(self) -> None:
+        self.servers, self._announced_nodes = b"", len(self._context.fsm.store.catalog.nodes)
         if self._by_name:
-            self._news.put_nowait(None)
+            rows, name = list(map(to_row, self._list_servers())), self._context.node_name
+            self.servers = encode_frame(ServerMessage(servers=rows, sender=name, nodes=self._announced_nodes))
 
-    async def _send_news_forever(self) -> None:
-        """Send events and changes of the servers. What accumulates during a round shares the next one."""
+    async def _send_events_forever(self) -> None:
+        """Events that accumulate during a round share the next one."""
         while True:
-            news = [await self._news.get()]
-            news += [self._news.get_nowait() for _ in range(min(self._news.qsize(), MAX_REPLAYED_EVENTS))]
-            frames = b"".join(frame or self._encode_servers() for frame in dict.fromkeys(news))
-            await self._send_all(self._by_session.values(), frames)
-
-    def _encode_servers(self) -> bytes:
-        servers, nodes = list(map(to_row, self._list_servers())), len(self._context.fsm.store.catalog.nodes)
-        return encode_frame(ServerMessage(servers=servers, sender=self._context.node_name, nodes=nodes))
+            frames = [await self._unsent_events.get()]
+            frames += [
+                self._unsent_events.get_nowait()
+                for _ in range(min(self._unsent_events.qsize(), MAX_REPLAYED_EVENTS // 2))
+            ]
+            await self._send_all(self._by_session.values(), b"".join(frames))
 
     @staticmethod
     async def _send_all(agents: Iterable[AgentStream], frames: bytes) -> None:

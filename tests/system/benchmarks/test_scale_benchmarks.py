@@ -6,6 +6,7 @@ from xml.etree import ElementTree
 import pytest
 
 from benchmarks import datacenter, growth, overhead, soak, trouble
+from benchmarks.support import membership
 
 pytestmark = pytest.mark.on_change("benchmarks")
 
@@ -30,6 +31,11 @@ async def test_all_phases_of_trouble_are_measured() -> None:
 async def test_all_agents_of_a_datacenter_are_served_after_an_outage() -> None:
     figures = await asyncio.to_thread(datacenter.measure, 1, 20, 1, 1)
     assert [figure.value > 0 for figure in figures if "served again" in figure.name] == [True]
+
+
+def test_agents_without_gossip_are_compared_with_others() -> None:
+    cpu, *others = membership.measure(20, 1)
+    assert cpu.value and cpu.other and len(others) == 9
 
 
 async def test_the_soak_churns_and_measures_both_agents(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,7 @@ from kv.client import LockError, Semaphore
 from model.kinds import SERF_HEALTH
 from rpc.pool import Pool
 from server.server_config import raft_timing
+from tests.system.simulation.__main__ import AgentLog, play
 from tests.system.simulation.connections import BALANCER, SimulatedDialer
 from tests.system.simulation.datacenter import Datacenter
 from tests.system.simulation.interfaces import Interfaces, Request
@@ -198,17 +199,14 @@ def main(first, count):
     """Play stories; a single one with its log. Returns the number that failed."""
     gc.disable()
     sys.unraisablehook = lambda error: None  # From the coroutines of killed processes.
-    logging.basicConfig(level=logging.INFO if count == 1 else logging.ERROR, format="%(created).2f %(message)s")
-    failures = 0
+    log, failures = AgentLog(), 0
+    logging.basicConfig(level=logging.INFO if count == 1 else logging.ERROR, handlers=[log])
     for seed in range(first, first + count):
         story = AttachmentStory(seed)
-        try:
-            story.play()
-        except AssertionError as error:
+        if (error := play(story, log)) is not None:
             failures += 1
-            notes = "; ".join(f"{when:.1f} {text}" for when, text in story.datacenter.events[-3:])
-            print(f"story {seed}: {error} ({notes})")
-        gc.collect()
+            notes = story.datacenter.events[0 if count == 1 else -3 :]
+            print(*(f"{when:.2f} {text}" for when, text in notes), f"story {seed}: {str(error)[-500:]}", sep="\n")
     print(f"{count - failures} stories passed")
     return failures
 

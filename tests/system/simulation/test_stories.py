@@ -49,3 +49,25 @@ def test_each_check_has_a_mutant() -> None:
 def test_a_story_is_the_same_whatever_was_played_before() -> None:
     alone = play(3, 1, "--verbose").rpartition("\n1 stories, ")[0]
     assert len(alone) > 10_000 and alone in play(2, 2, "--verbose")
+
+
+def play_attachments(count: int, mutation: str = "pass") -> str:
+    script = f"from tests.system.simulation import attachments; {mutation}; attachments.main(1, {count})"
+    return subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True)
+
+
+@pytest.mark.timeout(900)
+def test_agents_without_gossip_outlast_single_faults_and_never_share_a_lock() -> None:
+    assert play_attachments(6) == "6 stories passed\n"
+
+
+@pytest.mark.parametrize(
+    ("mutation", "complaint"),
+    [
+        ("agent.http.api.kv.sessions.SESSION_LEASE = 0", "a lock has two holders"),
+        ("server.endpoints.membership.reporter.ISOLATION_TIMEOUT = 99", "a single fault has failed an agent"),
+        ("server.endpoints.membership.streams.MAX_EVENT_AGE = 0", "an event did not arrive once"),
+    ],
+)
+def test_broken_attachments_are_noticed(mutation: str, complaint: str) -> None:
+    assert complaint in play_attachments(2, f"import {mutation.rpartition('.')[0]}; {mutation}")
