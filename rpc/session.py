@@ -174,13 +174,14 @@ class Session:
         self._liveness_check: asyncio.Task[None] | None = None
         self._go_away_confirmed = asyncio.Event()
         self._flushing = False
+        self._pings = True
         self.closed = False
         self.reads = 0
         """How often data has arrived."""
         self._reading = Tasks()
         """The task that reads frames, which outlasts the others until the connection ends."""
         self._reading.run("reading a connection", self._read_frames())
-        self._pinging = self._tasks.run("pinging", self._ping_regularly())
+        self._tasks.run("pinging", self._ping_regularly())
 
     @property
     def is_usable(self) -> bool:
@@ -311,13 +312,14 @@ class Session:
             self._streams.pop(stream.number, None)
 
     async def _ping_regularly(self) -> None:
-        while not self.closed:
+        while self._pings and not self.closed:
             await asyncio.sleep(PING_INTERVAL)
-            await self._require_pong(PING_TIMEOUT)
+            if self._pings:
+                await self._require_pong(PING_TIMEOUT)
 
     def stop_pinging(self) -> None:
         """Leave it to a stream with heartbeats of its own to notice a dead connection."""
-        self._pinging.cancel()
+        self._pings = False
 
     def abort(self) -> None:
         """End the session at once; what the connection cannot take now is lost."""

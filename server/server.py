@@ -54,7 +54,6 @@ from rpc.grpc.server import GrpcServer
 from rpc.listener import MAX_REQUEST, Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.pool import Pool
-from rpc.session import Stream
 from server.acl.agent_offers import AutoConfigOffer, AutoEncryptOffer, JoinOffer
 from server.acl.remote import RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY, Resolver
@@ -181,7 +180,7 @@ class Server(GossipPools):
             GrpcServer({**subscription_methods(self, self.views.sources), **peering_calls(self)}, MAX_CALLS),
         )
         self.listener.serve_views = self._serve_views
-        self.listener.serve_attachment = self._serve_attachment
+        self.listener.serve_attachment = self.agent_streams.serve
         self.rpc_port = config.rpc_port
         self._gossip: Gossip | None = None
         self.wan: WanPool | None = None
@@ -503,10 +502,6 @@ class Server(GossipPools):
     async def _serve_views(self, read: Read, write: Write, client: str) -> None:
         await self._serving.wait()
         await self.views.serve(read, write, client)
-
-    async def _serve_attachment(self, stream: Stream, client: str, on_admission: Callable[[], None]) -> None:
-        await self._serving.wait()
-        await self.agent_streams.serve(stream, client, on_admission)
 
     async def _wait_until_serving(self) -> None:
         """Hold calls that arrive between opening the port and reading the disk. Raises RpcError."""

@@ -8,6 +8,7 @@ import asyncio
 import gc
 import json
 import logging
+import math
 import sys
 import uuid
 
@@ -23,6 +24,7 @@ from agent.security.tls_contexts import rpc_rules
 from agent.security.tokens import AgentTokens, TokenCaller
 from agent.services.local_state import LocalState
 from benchmarks.support.many_clients import HOST, PREFIX, Speaker
+from eventloop import fairness
 from eventloop.open_files import raise_file_limit
 from eventloop.tasks import Tasks
 from gossip.consul import client_tags, parse_server
@@ -105,6 +107,7 @@ async def main(file: str, first: int, end: int, total: int) -> None:
     """Run until standard input ends."""
     logging.disable(logging.ERROR)
     raise_file_limit()
+    fairness.TIME_SLICE = math.inf  # Real agents do not wait for each other.
     gc.disable()  # A collection would pause thousands of agents at once.
     fleet, lines = IdleFleet(load_config([f"-config-file={file}"])[0], range(first, end), total), asyncio.StreamReader()
     starting = fleet.tasks.start(fleet.start())

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import uvloop
@@ -21,9 +22,10 @@ from rpc.dial import Dialer
 from rpc.pool import Pool
 from rpc.security import TlsRules
 from rpc.snapshot_stream import RESTORE, send_request
-from rpc.tls import Tls
+from rpc.tls import Tls, _HandshakeQueue
 from tests.rpc.server_port import STATE, Port
 from tests.support.certificates import Authority
+from tests.support.waiting import until_async
 
 
 @asynccontextmanager
@@ -225,3 +227,12 @@ async def test_servers_of_another_datacenter_have_names_of_their_own(tmp_path: P
                         await ping(port, dialer)
     assert TlsRules(server_name="server.dc1.a.example").server_name_in("dc9") == "server.dc9.a.example"
     assert TlsRules().server_name_in("dc9") == ""
+
+
+async def test_waiting_handshakes_are_finished_before_the_newest_are_begun() -> None:
+    queue, order = _HandshakeQueue(), []
+    for name in (b"old", b"begun", b"new", b"closed"):
+        queue.add(protocol := Mock(resume_handshake=order.append), name, name == b"begun")
+    queue.discard(protocol)
+    await until_async(lambda: len(order) == 3)
+    assert order == [b"begun", b"new", b"old"]

@@ -206,7 +206,7 @@ class Attachment:
                         random.random() * (self._pace.first_spread if ending == "closed" else MIN_PAUSE)
                     )
                     break
-                if ending == "timeout" and address != addresses[-1]:
+                if ending == "timeout":
                     await asyncio.sleep(random.random() * self._pace.spread)
             else:
                 self._report_failure(is_cut_off="problem" not in endings)
@@ -302,14 +302,16 @@ class Attachment:
             self._emit(QueryReceived(name, payload, {"number": number, "attempt": self._attempt}))
 
     def _on_verdict(self, problem: str, has_joined: bool, address: str, give_up: asyncio.Timeout) -> None:
-        now = time.monotonic()
+        now, was_attached = time.monotonic(), self.is_attached
         self._set_attached(not problem)
         if problem:
             self._errors[address] = problem
             if isinstance(classify(problem), DuplicateAgent):
                 self._duplicate_since = min(self._duplicate_since, now)
             if give_up.when() is None:
-                give_up.reschedule(asyncio.get_running_loop().time() + self._choose_pause())
+                # If a second server has a problem, probably all have, and moving on only adds to their load.
+                timeout = self._choose_pause() + (0.0 if was_attached else self._pace.spread)
+                give_up.reschedule(asyncio.get_running_loop().time() + timeout)
             return
         log.info("attached to a server: name=%s address=%s", self.server, address)
         give_up.reschedule(None)

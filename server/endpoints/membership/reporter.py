@@ -113,7 +113,7 @@ class AttachmentReporter:
         return verdicts.is_known
 
     async def _watch_leader(self) -> None:
-        """Raise RpcError once a report is in vain. A busy leader gets time, since starting again would add to its load."""
+        """Raise RpcError once a report is in vain. A busy leader gets time: starting again would add to its load."""
         clock, raft = asyncio.get_running_loop().time, self._context.raft
         leader, deadline = raft.leader, clock() + ISOLATION_TIMEOUT + compute_spread(len(self._claimants))
         while clock() < deadline:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 
 import msgspec
 
-from eventloop.fairness import Slices, checkpoint
+from eventloop.fairness import Slices
 from eventloop.timeouts import Timeouts
 from gossip.attached_members import to_row
 from gossip.core import Member, UserEvent
@@ -34,6 +34,7 @@ log = logging.getLogger("lictor.server")
 
 SILENCE_TIMEOUT = 8.0
 """Seconds without a heartbeat after which a connection is closed. Those of refused agents do not count."""
+START_POLL = 2.0
 RECHECK_INTERVAL = 30.0
 """Seconds between the checks of an attached agent's token."""
 MAX_STREAMS_PER_NAME = 4
@@ -68,6 +69,7 @@ class AgentStream:
         self._messages = FrameReader(AgentMessage, MAX_AGENT_MESSAGE)
         self._problem: str | None = None
         self._servers = b""
+        self._is_refused = False
         self.client = client
         self.claim = AttachmentClaim()
         self.hello: Hello | None = None
@@ -88,7 +90,7 @@ class AgentStream:
                 self._stream.session.spawn("admitting an agent", self._owner.admit(self, message.hello))
             elif message.response is not None:
                 self._owner.on_response(self, *message.response)
-        if self.is_listed:
+        if self.hello is not None and not self._is_refused:
             self._owner.on_heartbeat(self)
         self.send_echo()
 
@@ -118,6 +120,7 @@ class AgentStream:
             self.claim = msgspec.structs.replace(self.claim, is_duplicate=False)
 
     def refuse(self, reason: str) -> None:
+        self._is_refused = True
         self._owner.remove(self, reason)
         self.set_problem(reason)
 
@@ -137,6 +140,7 @@ class AgentStreams:
         self.servers = b""
         """The message with the current servers; empty while no agent needs it."""
         self._announced_nodes = 0
+        self._is_started = False
         self._query_numbers = itertools.count(1)
         self._queries: dict[int, Callable[[AgentStream, bytes], None]] = {}
         self._log_limit = TokenBucket(0.5, 20, time.monotonic())
@@ -146,6 +150,7 @@ class AgentStreams:
 
     def start(self, spawn: Callable[[str, Callable[[], Awaitable[None]]], None]) -> None:
         """Start the background tasks."""
+        self._is_started = True
         spawn("reporting attached agents", self._reporter.run)
         spawn("sending events to attached agents", self._send_events_forever)
         if self._context.acl.enabled:
@@ -170,7 +175,9 @@ class AgentStreams:
 
     async def admit(self, agent: AgentStream, hello: Hello) -> None:
         """Check an agent, and pass its claim on to the leader."""
-        await checkpoint(is_urgent=True)
+        while not self._is_started or not self._context.raft.has_caught_up:  # The token may be in the rest of the log.
+            agent.set_problem(NoLeader.TEXT)
+            await asyncio.sleep(START_POLL)
         context, key = self._context, NodeName(hello.claim.node)
         try:
             await self._authorize(hello)
@@ -199,12 +206,7 @@ class AgentStreams:
             await context.acl.prepare(hello.token)
         if context.acl.has_long_rules:
             await context.acl.parse_long_rules(hello.token)
-        try:
-            require_node_write(context.fsm.store, authorizer(context, hello), claim.node, claim.id)
-        except RpcError:
-            if context.raft.has_caught_up:
-                raise
-            raise NoLeader() from None  # The token may be in the part of the log that is still missing.
+        require_node_write(context.fsm.store, authorizer(context, hello), claim.node, claim.id)
 
     def on_heartbeat(self, agent: AgentStream) -> None:
         agent.last_seen = self._silence.start(agent)

@@ -6,17 +6,21 @@ import math
 
 import pytest
 
+from gossip.attached_members import compose_member
 from gossip.consul import client_tags, server_tags
 from gossip.core import Member, Status
 from mesh.services.stopped_agents import GRACE_PERIOD, is_stopping, stopping_check
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.kinds import SERF_HEALTH
+from model.membership import SEGMENT_KEY, SegmentAddresses
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.namespace import Namespace
 from server.fsm import Fsm
 from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, Reconciler, missing_registration, serf_check
+from server.membership.stored_agents import find_stored_agent
+from server.query.context import ServerMember
 from tests.server.endpoints.fake import FakeServer
 
 NODE_ID = "a0000000-0000-0000-0000-000000000000"
@@ -182,3 +186,29 @@ async def test_an_older_server_is_added_only_without_namespaces(has_namespaces: 
     older = Member("old", "10.0.0.2", 8301, tags, Status.ALIVE)
     await Reconciler(server, server.raft).reconcile_member(older)  # type: ignore[arg-type]
     assert len(server.raft.servers) == (1 if has_namespaces else 2)
+
+
+async def test_a_leader_keeps_the_nodes_of_a_segment_that_only_another_server_has() -> None:
+    server, now = FakeServer(), 0.0
+    server.members.append(ServerMember("id-2", "node2", "127.0.0.2:8300", "alive"))
+    for name in ("added", "dropped"):
+        check, meta = serf_check(name, True), {SEGMENT_KEY: name}
+        await server.call("Catalog.Register", node=name, address="10.0.0.1", node_meta=meta, check=check)
+
+    async def forward(*_: object) -> SegmentAddresses:
+        return SegmentAddresses({"added": "127.0.0.2:8303"})
+
+    server.forward = forward
+    reconciler = Reconciler(server, server.raft, lambda: now)
+    await reconciler.reconcile_all([])
+    now += ABSENCE_TIMEOUT
+    await reconciler.reconcile_all([])
+    assert [node.node for node in server.store.catalog.nodes] == ["added"]
+
+
+async def test_the_catalog_shows_an_agent_without_gossip_until_it_has_gossip() -> None:
+    server, member = FakeServer(), compose_member("n1", NODE_ID, "10.0.0.1", "dc1", {"build": "1.16.4:", "rc_tm": "1h"})
+    for current in (member, dataclasses.replace(member, status=Status.FAILED), member, MEMBER):
+        await Reconciler(server, server.raft).reconcile_member(current)
+        await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1")
+        assert find_stored_agent(server.store, "n1", "dc1") == (None if current is MEMBER else current)

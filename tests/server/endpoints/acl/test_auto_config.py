@@ -6,7 +6,7 @@ from mesh.identity import certificates
 from mesh.naming import AgentIdentity
 from model.errors import RpcError
 from model.structs.acl import ACLAuthMethod
-from model.structs.auto_config import AutoConfigAcl, AutoConfigSettings
+from model.structs.auto_config import AutoConfigAcl, AutoConfigEncryption, AutoConfigGossip, AutoConfigSettings
 from server.acl.agent_offers import AutoConfigOffer
 from server.acl.login.jwt_settings import JWT
 from tests.server.acl.login.tokens import pem, rsa_key, sign, usual
@@ -47,3 +47,13 @@ async def test_no_certificate_is_signed_for_a_node_that_can_have_no_token() -> N
     with pytest.raises(RpcError, match="Node identity has an invalid name"):
         await server.introduce("Web.example.com")
     assert server.store.indexes.get("connect-ca-leaf-certs") == signed
+
+
+async def test_an_agent_gets_the_addresses_of_its_segment_and_without_gossip_no_key() -> None:
+    server, gossip = Configuring(), AutoConfigGossip(encryption=AutoConfigEncryption("key"))
+    server.auto_config = AutoConfigOffer(METHOD, (), (), lambda: AutoConfigSettings(gossip=gossip))
+    await server.ca.initialize()
+    fields = {"node": "web-1", "jwt": sign(usual(aud=None))}
+    reply = await server.call("AutoConfig.InitialConfiguration", segment="alpha", **fields)
+    assert (reply.config.gossip.retry_join, reply.config.gossip.encryption.key) == (["127.0.0.1:8303"], "key")
+    assert (await server.call("AutoConfig.InitialConfiguration", no_gossip=True, **fields)).config.gossip is None

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from gossip.attached_members import compose_member
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -13,6 +14,7 @@ from model.structs.kv import DirEntry
 from model.structs.session import Session
 from model.structs.txn import TxnKVOp, TxnOp
 from server.leader.housekeeping import Housekeeping
+from server.leader.reconcile import Reconciler
 from server.raft.errors import LeadershipLost, ProposalTimeout
 from tests.server.endpoints.fake import FakeServer
 
@@ -126,3 +128,18 @@ async def test_a_deposed_leader_neither_renews_nor_destroys(
     for call in (server.call("Session.Renew", session_id=session), destroy(server, "created by the next leader")):
         with pytest.raises(RpcError, match="No cluster leader"):
             await call
+
+
+async def test_only_renewals_through_an_agent_without_gossip_keep_it_alive() -> None:
+    server, member = FakeServer(), compose_member("far", "", "10.0.0.1", "dc1", {})
+    server.attachments.load(member)
+    await Reconciler(server, server.raft).reconcile_member(member)
+    session = await server.call("Session.Apply", op="create", session=Session(node="far", node_checks=["serfHealth"]))
+    for through, alive in (("far", 1), ("other", 0)):
+        for _ in range(20):
+            server.now += 1
+            assert (await server.call("Session.Renew", session_id=session, attached_node=through)).sessions
+            server.attachments.tick(1)
+        assert server.attachments.alive == alive
+    # The failure is not in the log yet, but nothing can be promised any more.
+    assert not (await server.call("Session.Renew", session_id=session, attached_node="far")).sessions
