@@ -160,6 +160,7 @@ class AgentStreams:
         """Serve a stream until it ends. `on_admission` is called when the leader has accepted its agent."""
         agent, session = AgentStream(self, stream, client, on_admission), stream.session
         if session in self._by_session:
+            await stream.read()  # The agent speaks first.
             agent.refuse("a connection carries only one attachment")
             return
         self._by_session[session] = agent
