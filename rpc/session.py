@@ -278,7 +278,7 @@ class Session:
     def _on_event(self, event: yamux.Event) -> None:
         if isinstance(event, yamux.Opened):
             stream = self._streams[event.stream] = Stream(self, event.stream)
-            if self._serve is None:
+            if self._serve is None or self.closed:
                 stream.abort()
                 return
             self._tasks.run("serving a stream", self._serve_stream(stream))

@@ -70,6 +70,7 @@ class Attachment:
         self._token = token
         self._process = f"{random.getrandbits(64):x}"
         self._attempt = 0
+        self._is_started = False
         self._needs_sync = True
         """Whether the catalog may be behind this agent, as it is at the start."""
         self._stream: Stream | None = None
@@ -87,6 +88,7 @@ class Attachment:
 
     async def stop(self) -> None:
         """Stop without leaving."""
+        self._is_started = True  # No later `join` may start it.
         await self._tasks.close()
 
     async def leave(self, call: Callable[[str, Wire, None], Awaitable[object]]) -> None:
@@ -160,7 +162,7 @@ class Attachment:
         if self.is_attached and not self._targets.has_any(addresses):
             await self._test_addresses(addresses)
         self._targets.add(addresses)
-        is_running = bool(self._tasks)
+        is_running, self._is_started = self._is_started, True
         if not is_running:
             self._tasks.keep("staying attached to a server", self._run)
         for _ in range(1 + is_running):  # The current round lacks the new addresses.
@@ -210,7 +212,7 @@ class Attachment:
                     await asyncio.sleep(random.random() * self._pace.spread)
             else:
                 self._report_failure(is_cut_off="problem" not in endings)
-                if "problem" not in endings:  # Otherwise it has waited at that server.
+                if endings <= {"closed"}:  # Otherwise it has waited already.
                     await asyncio.sleep(self._choose_pause())
                 unresolved = await self._targets.refresh(self._is_urgent)
 

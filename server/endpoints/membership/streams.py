@@ -126,9 +126,15 @@ class AgentStream:
 
 
 class AgentStreams:
-    """All such streams of a server. `list_servers` returns the servers in the default gossip pool."""
+    """All such streams of a server.
 
-    def __init__(self, context: Context, list_servers: Callable[[], list[Member]]) -> None:
+    `list_servers` returns the servers in the default gossip pool, and `is_allowed` whether that admits an address.
+    """
+
+    def __init__(
+        self, context: Context, list_servers: Callable[[], list[Member]], is_allowed: Callable[[str], bool]
+    ) -> None:
+        self._is_allowed = is_allowed
         self._context = context
         self._list_servers = list_servers
         self._reporter = AttachmentReporter(context)
@@ -181,6 +187,8 @@ class AgentStreams:
             await asyncio.sleep(START_POLL)
         context, key = self._context, NodeName(hello.claim.node)
         try:
+            if not self._is_allowed(agent.client):
+                raise RpcError(f"the connection is from {agent.client}, which is not in serf_lan_allowed_cidrs")
             await self._authorize(hello)
             check_claim(hello.claim)
             if hello.datacenter != context.datacenter:

@@ -267,3 +267,20 @@ def test_a_hostile_name_stays_text_everywhere(opened, mesh: Agent) -> None:  # t
         page.get_by_text(EVIL).first.wait_for()
         assert page.locator("main img").count() == 0 and "owned" not in page.title().split(" · ")
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), path
+
+
+def test_nodes_outside_the_default_pool_are_tagged(opened, mesh: Agent, tmp_path: Path) -> None:
+    settings = {"node_name": "branch", "gossip": False, "retry_join": [f"127.0.0.1:{mesh.ports['server']}"]}
+    branch = Agent(tmp_path, [f"-data-dir={tmp_path}/data"], settings)
+    row = {"Node": "zoned", "Address": "10.0.0.8", "NodeMeta": {"consul-network-segment": "alpha"}}
+    mesh.json("PUT", "/v1/catalog/register", row)
+    branch.start()
+    try:
+        page = opened(mesh, "dc1/nodes")
+        for node, tag in (("zoned", "segment alpha"), ("branch", "no gossip")):
+            page.get_by_role("listitem").filter(has_text=node).get_by_text(tag).wait_for()
+        page.get_by_role("link", name="branch").click()
+        page.get_by_text("Agent without gossip").wait_for()
+    finally:
+        branch.stop()
+        mesh.json("PUT", "/v1/catalog/deregister", {"Node": "zoned"})

@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import uuid
 from dataclasses import replace
+from ipaddress import ip_network
 
 import msgspec
 import pytest
 
 from agent.cluster.client import Client, ClientConfig
 from gossip.driver import JoinError
+from gossip.options import PoolOptions
 from model.codec.wire import pack
 from model.compat.log_formats import LogFormat
 from model.errors import NoServers, PermissionDenied, RpcError
@@ -20,6 +22,7 @@ from model.structs.catalog_rpc import RegisterRequest
 from model.structs.operator import LoadRequest
 from rpc import attachments
 from rpc.attachments import AgentMessage, Hello, ServerMessage
+from rpc.dial import Dialer
 from rpc.frames import FrameReader, encode_frame
 from rpc.pool import Pool
 from server.acl.settings import AclSettings
@@ -51,8 +54,8 @@ class Site:
         await client.start()
         return client
 
-    def create_pool(self):
-        self._stack.push_async_callback((pool := Pool()).close)
+    def create_pool(self, source=""):
+        self._stack.push_async_callback((pool := Pool(Dialer(source))).close)
         return pool
 
     async def send(self, data, pool=None):
@@ -76,7 +79,10 @@ async def site(monkeypatch):
     monkeypatch.setattr(streams, "RECHECK_INTERVAL", 0.05)
     monkeypatch.setattr(streams, "SILENCE_TIMEOUT", 600)
     acl = AclSettings(enabled=True, default_allow=False, initial_management=ROOT)
-    server = Server(replace(config(1, None), bootstrap=True, bootstrap_expect=0, acl=acl, connect_enabled=False))
+    lan = PoolOptions(allowed=(ip_network("127.0.0.0/24"),))
+    server = Server(
+        replace(config(1, None), bootstrap=True, bootstrap_expect=0, acl=acl, lan=lan, connect_enabled=False)
+    )
     async with contextlib.AsyncExitStack() as stack:
         await server.start()
         stack.push_async_callback(server.stop)
@@ -119,6 +125,10 @@ async def test_a_token_attaches_only_its_own_node_and_only_while_it_exists(site)
     assert site.server.attachments.find("new").tags["role"] == "node"
     await site.server.call("ACL.TokenDelete", ACLTokenDeleteRequest(token_id=token.accessor_id, token=ROOT))
     await until_async(lambda: not site.server.attachments.is_held("new"))
+
+
+async def test_the_allowed_networks_of_gossip_apply(site):
+    assert "not in serf_lan_allowed_cidrs" in await site.claim(pool=site.create_pool("127.0.1.1"))
 
 
 async def test_a_flood_is_limited_by_connection_and_by_name(site):
