@@ -1,6 +1,7 @@
 """The tags of Consul's agents, and the rules for admission to a pool."""
 
 import re
+import zlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -14,6 +15,8 @@ TEMPLATED_POLICIES_TAG = "ft_tp"
 """Consul has had templated policies since 1.17; lictor reports 1.16, so it advertises them with a feature tag."""
 NAMESPACES_TAG = "ft_ns"
 """A server has it once namespaces are enabled."""
+SEGMENTS_TAG = "segments"
+"""A server with network segments has a checksum of their names in it."""
 RELEASE_PREFIX = "lictor-"
 _LOG_FORMAT_TAG = "ft_log"
 _RELEASE = re.compile(r"(\d{1,9})\.(\d{1,9})", re.ASCII)
@@ -40,6 +43,8 @@ class ServerInfo:
     log_format: int = CURRENT_FORMAT
     """The newest `LogFormat` that it supports."""
     release: str = ""
+    segments: str = ""
+    """Its `SEGMENTS_TAG`."""
 
 
 def _integer_tag(tags: dict[str, str], key: str, default: int | None = None) -> int | None:
@@ -85,6 +90,7 @@ def parse_server(member: Member) -> ServerInfo | None:
         grpc_tls=f"{host}:{grpc_port}" if grpc_port else "",
         log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or untagged_format,
         release=read_release(member),
+        segments=tags.get(SEGMENTS_TAG, ""),
     )
 
 
@@ -170,6 +176,12 @@ def server_tags(
     elif expect:
         tags["expect"] = str(expect)
     return tags
+
+
+def summarize_segments(names: Iterable[str]) -> str:
+    """Return the value of `SEGMENTS_TAG`; "" for a server without segments."""
+    text = "\n".join(sorted(names))
+    return text and f"{zlib.crc32(text.encode()):08x}"
 
 
 def check_admission(

@@ -127,6 +127,10 @@ class HostUnreachable(KnownError):
     TEXT = "cannot connect to this host at"
 
 
+class AgentLeaving(KnownError):
+    TEXT = "This agent is leaving, and renews no more sessions"
+
+
 class DuplicateAgent(KnownError):
     TEXT = "Another agent has the same name and ID"
 

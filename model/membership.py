@@ -63,7 +63,7 @@ class MemberRow(Wire, frozen=True):
 class AttachmentClaim(Wire, frozen=True):
     """An agent's identity on one stream. `process` is random for each start, and `attempt` counts its streams.
 
-    `is_duplicate`: it has been refused for a while, because another process has its name and ID.
+    `is_duplicate`: it has been refused before, because another process has its name and ID.
     """
 
     node: str = ""

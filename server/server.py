@@ -18,6 +18,7 @@ import msgspec
 from eventloop.tasks import Tasks
 from gossip.consul import (
     NAMESPACES_TAG,
+    SEGMENTS_TAG,
     SERVER_ROLE,
     ServerInfo,
     check_admission,
@@ -25,6 +26,7 @@ from gossip.consul import (
     list_older_addresses,
     parse_server,
     server_tags,
+    summarize_segments,
 )
 from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status, UserEvent
 from gossip.driver import Event, Gossip
@@ -295,6 +297,8 @@ class Server(GossipPools):
             config.bootstrap and not config.fast,  # As in Consul: a server in development mode has no such tag.
             config.bootstrap_expect,
         )
+        if config.segments:
+            tags[SEGMENTS_TAG] = summarize_segments(segment.name for segment in config.segments)
         return {**tags, **config.extra_tags}
 
     async def _start_pools(self) -> None:
@@ -626,6 +630,7 @@ class Server(GossipPools):
                 grpc_tls=info.grpc_tls,
                 log_format=info.log_format,
                 release=info.release,
+                segments=info.segments,
             )
             for info in self.servers()
         ]

@@ -8,6 +8,7 @@ from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, ApiResponse, blocking_params, status_error
 from kv.client import LockError
+from model.errors import AgentLeaving, classify
 from model.go.json import from_json
 from model.membership import LEASE_HEADER
 from model.structs.kv import DirEntry
@@ -65,8 +66,14 @@ class HttpKv:
         return str(_decode(response)["ID"])
 
     async def renew_session(self, session: str) -> bool:
-        """Renew a session's TTL; returns False if the session does not exist."""
-        return _decode(await self._request("PUT", f"/v1/session/renew/{session}", {}, allow_missing=True)) is not None
+        """Renew a session's TTL; returns False if the session does not exist, or is about to end with its agent."""
+        try:
+            response = await self._request("PUT", f"/v1/session/renew/{session}", {}, allow_missing=True)
+        except OSError as error:
+            if isinstance(classify(str(error)), AgentLeaving):
+                return False
+            raise
+        return _decode(response) is not None
 
     async def destroy_session(self, session: str) -> None:
         """Destroy a session."""

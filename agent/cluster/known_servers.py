@@ -29,6 +29,8 @@ def add_known_servers(config: Config, data_dir: Path | None) -> Config:
     except (OSError, ValueError, ConfigError) as error:
         log.warning("ignoring the stored addresses of servers: file=%s error=%s", data_dir / FILE, error)
         return config
+    if config.gossip.is_enabled:  # It may have run without.
+        known = [address for address in known if not address.endswith(f":{config.ports.server}")]
     return msgspec.structs.replace(config, retry_join=list(dict.fromkeys((*known, *config.retry_join))))
 
 

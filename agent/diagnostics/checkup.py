@@ -176,6 +176,10 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
     alive = [info for info in present if info.status is Status.ALIVE]
     expected = max((len(present), *(info.expect for info in alive)))
     text = f"{len(alive)} of {expected} servers alive"
+    if len(kinds := sorted({info.segments for info in alive})) > 1:
+        groups = " / ".join(", ".join(info.name for info in alive if info.segments == kind) for kind in kinds)
+        advice = "Give all servers the same `segments`, and restart them one at a time."
+        yield Finding(Result.WARNING, "servers", f"their network segments differ: {groups}", advice)
     if not expected:
         advice = "Set retry_join to the addresses of running servers, and check the network between them."
         if facts.is_invited:

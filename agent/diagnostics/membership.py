@@ -86,6 +86,6 @@ def _diagnose_attachment(facts: JoinFacts) -> Finding:
         case NoLeader():
             advice = "Use `lictor check` on a server."
         case _:
-            advice = "Unless a server has refused it: check that `retry_join` leads to the servers' RPC port (8300)."
+            advice = "Unless a server has refused it: check that `retry_join` leads to the servers' RPC port."
     text = f"this agent has no gossip, and is attached to no server: {facts.failure or 'none has been tried yet'}"
     return Finding(Result.FAULT, "joining", text, advice)

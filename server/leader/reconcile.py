@@ -21,7 +21,7 @@ from gossip.core import Member, Status
 from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
-from model.errors import RpcError, UnknownMethod
+from model.errors import RpcError
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH
 from model.membership import SEGMENT_KEY, format_notes
 from model.names import NodeName
@@ -30,6 +30,7 @@ from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
 from server.endpoints.acl.removals import is_removed, query_removal
+from server.endpoints.membership.calls import find_servers_with_other_segments
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.driver import RaftNode
@@ -387,28 +388,13 @@ class Reconciler:
                 absent[row.node] = (row.meta or {}).get(SEGMENT_KEY, "")
             if slices.is_over:
                 await slices.pause()
-        if unknown := set(absent.values()) - {"", *self._context.segments.pools}:
-            unknown = await self._find_segments_elsewhere(unknown)
-        self._absent = {node: self._absent.get(node, now) for node, segment in absent.items() if segment not in unknown}
+        unknown = set(absent.values()) - {"", *self._context.segments.pools}
+        if unknown and find_servers_with_other_segments(self._context):
+            log.warning("this leader cannot watch the nodes of segments that it lacks: segments=%s", sorted(unknown))
+            absent = {node: segment for node, segment in absent.items() if segment not in unknown}
+        self._absent = {node: self._absent.get(node, now) for node in absent}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:
                 log.info("deregistering member: member=%s reason=unknown", node)
                 request = DeregisterRequest(datacenter=self._context.datacenter, node=node)
                 await propose(self._context, CommandType.DEREGISTER, request)
-
-    async def _find_segments_elsewhere(self, segments: set[str]) -> set[str]:
-        """Return those of the segments that another server has or may have, as while they are added one by one."""
-        found: set[str] = set()
-        for server in self._context.server_members():
-            if server.status != "left" and server.name != self._context.node_name:
-                try:
-                    async with asyncio.timeout(STATS_TIMEOUT):
-                        reply = await self._context.forward("Status.Segments", Empty(), server.address)
-                    found |= segments.intersection(reply.by_name or ())
-                except UnknownMethod:
-                    continue
-                except (RpcError, OSError):
-                    found |= segments
-        if found:
-            log.warning("this leader cannot watch the nodes of segments that it lacks: segments=%s", sorted(found))
-        return found

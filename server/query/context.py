@@ -62,6 +62,8 @@ class ServerMember(NamedTuple):
     """The newest format of the log that it supports; see `gossip.consul`."""
     release: str = ""
     """Its version of lictor; "" for Consul."""
+    segments: str = ""
+    """A checksum of its network segments; "" if it has none."""
 
 
 class Raft(Protocol):

@@ -29,7 +29,7 @@ from gossip.core import EventKind, Member, MemberEvent, QueryReceived, Status, U
 from gossip.driver import Event, JoinError
 from model.codec.wire import Wire, WireError
 from model.compat.log_formats import LogFormat
-from model.errors import DuplicateAgent, NoServers, RpcError, UnknownMethod, classify
+from model.errors import AgentLeaving, DuplicateAgent, NoServers, RpcError, UnknownMethod, classify
 from model.membership import FAILURE_TIMEOUT, NEEDS_NEWER_SERVERS, SESSION_LEASE, AttachmentClaim, LeaveRequest
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.session import SessionSpecificRequest
@@ -43,8 +43,8 @@ from rpc.session import Stream
 
 log = logging.getLogger("lictor.client")
 
-DUPLICATE_AFTER = 9.0
-"""Seconds after which the servers have dropped a dead process's stream, so that a conflict is with a live one."""
+LOCK_STOP_TIME = 4.5
+"""Seconds in which `lictor lock` attempts its next renewal, and then kills its command."""
 LOG_INTERVAL = 60.0
 _EVENT_KINDS = {Status.ALIVE: EventKind.JOIN, Status.FAILED: EventKind.FAILED, Status.LEFT: EventKind.LEAVE}
 
@@ -70,7 +70,7 @@ class Attachment:
         self._token = token
         self._process = f"{random.getrandbits(64):x}"
         self._attempt = 0
-        self._is_started = False
+        self._is_started = self._is_leaving = self._is_duplicate = False
         self._needs_sync = True
         """Whether the catalog may be behind this agent, as it is at the start."""
         self._stream: Stream | None = None
@@ -80,7 +80,7 @@ class Attachment:
         self._callbacks: list[Callable[[Event], None]] = []
         self._backoff = Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS)
         self._last_attached = self._last_logged = self._last_renewal = -math.inf
-        self._first_attached = self._duplicate_since = math.inf
+        self._first_attached = math.inf
         self._connections = ChangeCounter()
         self._outcomes = ChangeCounter()
         """Counts the admissions, and the rounds of attempts that have failed."""
@@ -92,8 +92,11 @@ class Attachment:
         await self._tasks.close()
 
     async def leave(self, call: Callable[[str, Wire, None], Awaitable[object]]) -> None:
-        """Have the leader deregister this agent, and attach no more."""
-        if self._first_attached < math.inf:
+        """Have the leader deregister this agent, and attach no more. That ends its sessions, so holders stop first."""
+        self._is_leaving = True
+        if time.monotonic() - self._last_renewal < LOCK_STOP_TIME:
+            await asyncio.sleep(LOCK_STOP_TIME)
+        if self._first_attached < math.inf and not self._is_duplicate:
             try:
                 await call("Membership.Leave", LeaveRequest(self.local.name, self._process, token=self._token()), None)
             except RpcError as error:
@@ -101,11 +104,14 @@ class Attachment:
         await self.stop()
 
     async def prepare_call(self, method: str, args: Wire, seconds: float) -> Wire:
-        """Return the arguments to send. A write of the own node waits for admission, or raises NoServers.
+        """Return the arguments to send. Raises RpcError.
 
-        Otherwise a refused copy would overwrite its original, and a node could have services but no `serfHealth`.
+        A write of the own node waits for admission. Otherwise a refused copy would overwrite its original, and a node
+        could have services but no `serfHealth`.
         """
         if method == "Session.Renew" and isinstance(args, SessionSpecificRequest):
+            if self._is_leaving or self._is_duplicate:  # It cannot promise a lease.
+                raise AgentLeaving() if self._is_leaving else DuplicateAgent()
             self._last_renewal = time.monotonic()
             is_local = args.datacenter.lower() in ("", self.local.tags["dc"])
             return msgspec.structs.replace(args, attached_node=self.local.name) if is_local else args
@@ -150,7 +156,12 @@ class Attachment:
     def stats(self) -> dict[str, str]:
         """Return statistics in the format of `consul info`."""
         address = "".join(self._router.servers)
-        return {"attached": str(self.is_attached).lower(), "server": self.server, "server_addr": address}
+        return {
+            "attached": str(self.is_attached).lower(),
+            "duplicate": str(self._is_duplicate).lower(),
+            "server": self.server,
+            "server_addr": address,
+        }
 
     def respond(self, query: QueryReceived, payload: bytes) -> None:
         """Respond to a query, unless its stream has ended."""
@@ -257,10 +268,9 @@ class Attachment:
     def _compose_hello(self) -> Hello:
         local, now = self.local, time.monotonic()
         self._attempt += 1
-        is_duplicate = now - self._duplicate_since >= DUPLICATE_AFTER
         tags = select_own_tags(local.tags)
         claim = AttachmentClaim(
-            local.name, local.tags["id"], local.address, tags, self._process, self._attempt, is_duplicate
+            local.name, local.tags["id"], local.address, tags, self._process, self._attempt, self._is_duplicate
         )
         missed = now - max(self._first_attached, self._last_attached - FAILURE_TIMEOUT)
         return Hello(claim, local.tags["dc"], self._token(), max(0.0, missed))
@@ -308,8 +318,7 @@ class Attachment:
         self._set_attached(not problem)
         if problem:
             self._errors[address] = problem
-            if isinstance(classify(problem), DuplicateAgent):
-                self._duplicate_since = min(self._duplicate_since, now)
+            self._is_duplicate |= isinstance(classify(problem), DuplicateAgent)
             if give_up.when() is None:
                 # If a second server has a problem, probably all have, and moving on only adds to their load.
                 timeout = self._choose_pause() + (0.0 if was_attached else self._pace.spread)
@@ -317,7 +326,7 @@ class Attachment:
             return
         log.info("attached to a server: name=%s address=%s", self.server, address)
         give_up.reschedule(None)
-        self._first_attached, self._duplicate_since, self._errors = min(self._first_attached, now), math.inf, {}
+        self._first_attached, self._is_duplicate, self._errors = min(self._first_attached, now), False, {}
         self._backoff.reset()
         self._outcomes.advance()
         if has_joined or self._needs_sync:

@@ -261,12 +261,11 @@ async def read_host_status(context: Context, args: HostStatusRequest) -> HostSta
     if token.accessor_id != agent_accessor(args.node):
         raise RpcError("the agent has another token than the one that it was admitted with")
     member, original = await _find_member(context, args.node), ""
-    # A host that has just moved is still a member at its old address, where nothing responds.
-    if member is not None and member.status is Status.ALIVE and member.address != args.address:
-        if has_gossip(member):
-            original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
-        elif context.attachments.is_held(member.name):
-            original = member.address
+    if member is not None and not has_gossip(member):  # Behind NAT, a copy may have the same address.
+        original = member.address if context.attachments.is_held(member.name) else ""
+    elif member is not None and member.status is Status.ALIVE and member.address != args.address:
+        # A host that has just moved is still a member at its old address, where nothing responds.
+        original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
     return HostStatus(is_admitted=True, original=original, servers=context.join_addresses(args.segment, args.no_gossip))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from eventloop.fairness import Slices
 from gossip.attached_members import compose_member, to_row
-from gossip.consul import SERVER_ROLE
+from gossip.consul import SERVER_ROLE, summarize_segments
 from gossip.core import Status
 from model.codec.wire import WireError, pack, unpack
 from model.compat.log_formats import LogFormat
@@ -167,6 +167,12 @@ async def relay(context: Context, args: RelayRequest) -> RelayResponse:
         return RelayResponse(pack(await context.forward(args.method, inner, args.server)))
     except (WireError, ConnectionError) as error:
         raise RpcError(f"cannot relay {args.method}: {error}") from None
+
+
+def find_servers_with_other_segments(context: Context) -> list[str]:
+    """Return the servers that may have a segment which this one lacks, as while it is added to one after the other."""
+    own, servers = summarize_segments(context.segments.pools), context.server_members()
+    return [server.name for server in servers if server.status != "left" and server.segments not in ("", own)]
 
 
 @local("Operator.SegmentList")

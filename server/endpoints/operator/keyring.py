@@ -11,6 +11,7 @@ from gossip.wire import GossipError
 from model.acl.authorizer import Access
 from model.errors import NoPathToDatacenter, RpcError
 from model.structs.operator import KeyringRequest, KeyringResponse, KeyringResponses
+from server.endpoints.membership.calls import find_servers_with_other_segments
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local
@@ -36,6 +37,8 @@ async def keyring(context: Context, args: KeyringRequest) -> KeyringResponses:
     if args.local_only and args.operation != "list":
         raise RpcError("argument 'LocalOnly' can only be used for list requests")
     authorizer(context, args).require("keyring", access)
+    if access == "write" and (others := find_servers_with_other_segments(context)):  # Their clients would be left out.
+        raise RpcError(f"the segments of {', '.join(others)} differ from {context.node_name}'s: make them equal first")
     all_datacenters = not args.local_only and not args.forwarded
     responses = []
     if all_datacenters and context.in_wan_pool:

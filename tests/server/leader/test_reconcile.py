@@ -13,7 +13,7 @@ from mesh.services.stopped_agents import GRACE_PERIOD, is_stopping, stopping_che
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.kinds import SERF_HEALTH
-from model.membership import SEGMENT_KEY, SegmentAddresses
+from model.membership import SEGMENT_KEY
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.namespace import Namespace
@@ -190,20 +190,16 @@ async def test_an_older_server_is_added_only_without_namespaces(has_namespaces: 
 
 async def test_a_leader_keeps_the_nodes_of_a_segment_that_only_another_server_has() -> None:
     server, now = FakeServer(), 0.0
-    server.members.append(ServerMember("id-2", "node2", "127.0.0.2:8300", "alive"))
-    for name in ("added", "dropped"):
-        check, meta = serf_check(name, True), {SEGMENT_KEY: name}
-        await server.call("Catalog.Register", node=name, address="10.0.0.1", node_meta=meta, check=check)
-
-    async def forward(*_: object) -> SegmentAddresses:
-        return SegmentAddresses({"added": "127.0.0.2:8303"})
-
-    server.forward = forward
+    server.members.append(ServerMember("id-2", "node2", "127.0.0.2:8300", "failed", segments="1234"))
+    check, meta = serf_check("n1", True), {SEGMENT_KEY: "alpha"}
+    await server.call("Catalog.Register", node="n1", address="10.0.0.1", node_meta=meta, check=check)
     reconciler = Reconciler(server, server.raft, lambda: now)
-    await reconciler.reconcile_all([])
-    now += ABSENCE_TIMEOUT
-    await reconciler.reconcile_all([])
-    assert [node.node for node in server.store.catalog.nodes] == ["added"]
+    for is_kept in (True, False):
+        await reconciler.reconcile_all([])
+        now += ABSENCE_TIMEOUT
+        await reconciler.reconcile_all([])
+        assert server.store.catalog.has_node("n1") == is_kept
+        del server.members[1:]
 
 
 async def test_the_catalog_shows_an_agent_without_gossip_until_it_has_gossip() -> None:

@@ -1,5 +1,7 @@
 """A host that is set up: `cluster start` and `stop`, and what `init` and `join` do when they are repeated."""
 
+import contextlib
+import time
 from pathlib import Path
 
 import msgspec
@@ -15,8 +17,12 @@ from agent.cluster.known_servers import FILE as KNOWN_SERVERS
 from agent.cluster.known_servers import add_known_servers
 from agent.config.settings import Config
 from agent.security.auto_encrypt import find_rpc_address
+from http_client.api.protocol import ApiError
 from model.invitations import CLIENT, SERVER, InvitationText
 from model.structs.cluster import ClusterAuthority, HostStatus, HostStatusRequest
+
+STALE_ATTACHMENT = 10.0
+"""Seconds within which the servers notice that an agent without gossip has lost power."""
 
 
 class NotAdmitted(CommandError):
@@ -128,8 +134,12 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
         no_gossip=not config.gossip.is_enabled,
     )
     invited = query_status(more_servers, authority, args)
-    addresses = (find_rpc_address(config, item) for item in known if not is_provider_query(item))
-    status = query_status(addresses, authority, args)
+    addresses = [find_rpc_address(config, item) for item in known if not is_provider_query(item)]
+    status, deadline = query_status(addresses, authority, args), time.monotonic() + STALE_ATTACHMENT
+    may_have_rebooted = args.no_gossip and not agent.supervisor.is_running()
+    while may_have_rebooted and status and status.original and time.monotonic() < deadline:
+        time.sleep(0.5)
+        status = query_status(addresses, authority, args) or status
     if invited and status and status.servers and set(status.servers).isdisjoint(invited.servers or ()):
         # This host would connect their pools, and the original's servers would stop.
         raise CommandError(
@@ -151,8 +161,17 @@ def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str,
 def _is_own_agent(agent: LocalAgent, address: str) -> bool:
     """Return whether this host's agent is running at an address, from which a flag may be moving it."""
     config = agent.require_config()
-    is_bound = not config.gossip.is_enabled or follow_address(config.bind_addr) == config.bind_addr
+    if not config.gossip.is_enabled:
+        return agent.supervisor.is_running() and not _is_refused_as_copy(agent)
+    is_bound = follow_address(config.bind_addr) == config.bind_addr
     return address == config.advertise_addr and is_bound and agent.supervisor.is_running()
+
+
+def _is_refused_as_copy(agent: LocalAgent) -> bool:
+    with contextlib.suppress(ApiError, OSError):
+        stats = agent.connect(agent.host.token_file.read_text().strip()).get("/v1/agent/self")["Stats"]
+        return bool(stats.get("attachment", {}).get("duplicate") == "true")
+    return False
 
 
 def _choose_addresses(config: Config, flags: Flags) -> tuple[str, str]:

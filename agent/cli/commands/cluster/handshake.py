@@ -125,6 +125,6 @@ def check_gossip_ports(servers: list[str], advice: str = "") -> None:
         except OSError as error:
             reason = (error.strerror or "timed out").lower()
             raise CommandError(
-                f"Cannot connect to the server at {address}: {reason}. Open port {port} for TCP and UDP between all "
-                f"hosts; if that server has just stopped, try again in a minute{advice}"
+                f"Cannot connect to the server at {address}: {reason}. Open port {port} for TCP and UDP between the "
+                f"hosts of its gossip pool; if that server has just stopped, try again in a minute{advice}"
             ) from None

@@ -91,9 +91,10 @@ def remove(flags: Flags) -> int:
     if member is None and not deleted and api.get(f"/v1/catalog/node/{node}") is None:
         raise CommandError(f"There is no node named {node}: see `lictor members`")
     for invitation in invitations:
+        key = "" if invitation.get("NoGossip") else " and get the current gossip key"
         print(
-            f"Warning: an invitation for {invitation['Role']}s is still valid. With it, {node} could join again and "
-            f"get the current gossip key: lictor cluster revoke {invitation['ID']}",
+            f"Warning: an invitation for {invitation['Role']}s is still valid. With it, {node} could join again"
+            f"{key}: lictor cluster revoke {invitation['ID']}",
             file=sys.stderr,
         )
     if member is not None and member["Status"] == _ALIVE:

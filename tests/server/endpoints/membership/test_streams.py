@@ -14,12 +14,13 @@ from gossip.driver import JoinError
 from gossip.options import PoolOptions
 from model.codec.wire import pack
 from model.compat.log_formats import LogFormat
-from model.errors import NoServers, PermissionDenied, RpcError
+from model.errors import DuplicateAgent, NoServers, PermissionDenied, RpcError
 from model.kinds import SERF_HEALTH
 from model.membership import AttachmentClaim, RelayRequest
 from model.structs.acl import ACLNodeIdentity, ACLToken, ACLTokenDeleteRequest, ACLTokenSetRequest
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.operator import LoadRequest
+from model.structs.session import SessionSpecificRequest
 from rpc import attachments
 from rpc.attachments import AgentMessage, Hello, ServerMessage
 from rpc.dial import Dialer
@@ -165,6 +166,8 @@ async def test_an_agent_that_is_not_admitted_does_not_register_its_node(site):
         await copy.join([site.address])
     with pytest.raises(NoServers):
         await copy.call("Catalog.Register", RegisterRequest(node="good", address="10.0.0.9", token=ROOT))
+    with pytest.raises(DuplicateAgent):  # It would keep the original alive.
+        await copy.call("Session.Renew", SessionSpecificRequest(session_id=GOOD_ID, token=ROOT))
     await copy.leave()
 
 

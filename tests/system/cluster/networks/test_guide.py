@@ -96,6 +96,7 @@ def test_a_host_behind_nat_is_a_full_member(tmp_path):
         assert "is a copy of branch" in copy.refused("lictor cluster start")
         copy.type(f"nohup lictor agent -config-file={file} >agent.log 2>&1 &")
         copy.until("lictor check", "Another agent has the same name and ID")
+        assert "is a copy of branch" in copy.refused("lictor cluster start")
         copy.type("lictor leave")
         assert (host1.get("/v1/catalog/node/branch"), read_health(host1, "branch")) == before
 
@@ -156,5 +157,13 @@ def test_a_lock_survives_lost_servers_and_never_has_two_holders(tmp_path):
         assert all("Lock lost" in holder.communicate(timeout=120)[0] for holder in holders)
         assert trace.read_text().endswith("runner\nsuccessor\n")
         until(lambda: read_health(servers[0], "runner")["Status"] == "passing", interval=0.5)
+
+        trace.unlink()
+        servers[1].type(f"nohup {lock} sleep 600 >/dev/null 2>&1 &")
+        holders = [runner.start(f"{lock} {work}")]
+        until(lambda: servers[0].type("lictor kv get job/.lock").count("true") == 2 and trace.exists())
+        successor = servers[0].start(f"{lock} 'echo successor >>{trace}'")
         runner.type("lictor leave")
+        assert all(process.communicate(timeout=120) for process in (successor, *holders))
+        assert trace.read_text().endswith("runner\nsuccessor\n")
         servers[1].until("lictor catalog nodes | grep -c runner", "0")

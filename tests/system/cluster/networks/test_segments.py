@@ -4,6 +4,7 @@
 """
 
 import base64
+import json
 import os
 import signal
 import subprocess
@@ -102,3 +103,10 @@ def test_segments_stay_apart_in_one_datacenter(tmp_path):
         until(lambda: read_health(leader)["alpha1"][0] == "passing")
         moved.stop()
         until(lambda: not {"alpha0", "alpha1"} & read_health(leader).keys())
+
+        # A server that lacks the segments would leave their clients out of a change of keys.
+        follower.stop()
+        follower.config.write_text(json.dumps(json.loads(follower.config.read_text()) | {"segments": []}))
+        follower.start()
+        until(lambda: "their network segments differ" in follower.cli_there("check").stdout)
+        assert "make them equal first" in follower.cli_there("keyring", f"-install={OLD_KEY}").stderr
