@@ -20,6 +20,7 @@ FAILURE_TIMEOUT = 13.0
 """Seconds without a sign of life after which the leader fails an agent without gossip."""
 SESSION_LEASE = 10.0
 """Seconds for which a lock's holder relies on a renewal through such an agent. The rest is its time to stop."""
+OVERLOAD_TIMEOUTS, MAX_SPREAD = 2, 45.0
 LEASE_HEADER = "X-Lictor-Session-Lease"
 NEEDS_NEWER_SERVERS = "agents without gossip need lictor 0.8 or later on all servers"
 
@@ -29,9 +30,12 @@ _NOTES_PREFIX = "Agent without gossip: "
 _MAX_NOTES = 2048
 
 
-def compute_spread(nodes: int) -> float:
-    """Return the seconds over which the agents without gossip spread their attempts, if the catalog has `nodes`."""
-    return min(nodes / 1000, 30.0)
+def compute_spread(nodes: int, timeouts: int = 0) -> float:
+    """Return the seconds over which the agents without gossip spread their attempts, if the catalog has `nodes`.
+
+    After repeated `timeouts` they allow for servers that need far longer for each, as for a TLS handshake.
+    """
+    return min(nodes / (1000 if timeouts < OVERLOAD_TIMEOUTS else 40), MAX_SPREAD)
 
 
 def format_notes(tags: Mapping[str, str]) -> str:

@@ -4,6 +4,7 @@ An agent is alive while a server holds its stream, and for `FAILURE_TIMEOUT` aft
 """
 
 import contextlib
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from itertools import islice
@@ -12,7 +13,7 @@ from gossip.core import LAN, Member, Status
 from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
 from model.errors import DuplicateAgent, RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
-from model.membership import FAILURE_TIMEOUT, AttachmentClaim, Detachment, compute_spread
+from model.membership import FAILURE_TIMEOUT, OVERLOAD_TIMEOUTS, AttachmentClaim, Detachment, compute_spread
 from model.names import NodeName
 
 REPORT_TIMEOUT = 4.0
@@ -20,7 +21,8 @@ REPORT_TIMEOUT = 4.0
 MAX_STEP = 1.0
 """The most seconds that count between two calls: a leader that was paused could not receive any reports."""
 SURGE, SURGE_WINDOW, MAX_POSTPONEMENT = 50, 3.0, 120.0
-"""If this many agents return within the window, others are waiting for their turn, so all failures are postponed."""
+"""If this many agents lose their server or leader, or return within the window, the missing ones get more time:
+they may be waiting for their turn."""
 CHANGES_PER_TICK = 1000
 
 ReporterKey = tuple[str, int]
@@ -64,7 +66,7 @@ class AttachmentTable:
         self._gone: dict[str, _Entry] = {}
         self._live_ids: dict[str, str] = {}
         self._reporters: dict[ReporterKey, _Reporter] = {}
-        self._postponed_until = 0.0
+        self._last_surge = -math.inf
         self._returns: dict[str, float] = {}
         """The last `SURGE` agents that were claimed again, and when."""
 
@@ -100,6 +102,8 @@ class AttachmentTable:
         if member.status is Status.ALIVE:
             self._entries[key] = self._unheld[key] = _Entry(member, self._now() + FAILURE_TIMEOUT)
             self._live_ids[member.tags["id"]] = key
+            if len(self._unheld) >= SURGE:
+                self._last_surge = self._time
         else:
             self._entries[key] = self._gone[key] = _Entry(member, self._now() + self._find_reap_time(member))
 
@@ -194,13 +198,17 @@ class AttachmentTable:
         now = self._now()
         for reporter_key, reporter in list(self._reporters.items()):
             if now - reporter.last_report >= FAILURE_TIMEOUT + compute_spread(len(reporter.agents)):
+                if len(reporter.agents) >= SURGE:
+                    self._last_surge = max(self._last_surge, now - FAILURE_TIMEOUT + MAX_STEP)
                 for key, entry in list(reporter.agents.items()):
                     self._release(key, entry, now)
                 del self._reporters[reporter_key]
         if len(self._returns) >= SURGE and now - next(iter(self._returns.values())) < SURGE_WINDOW:
-            self._postponed_until = now + SURGE_WINDOW + 2 * compute_spread(nodes)
-        limit = now - MAX_POSTPONEMENT if now < self._postponed_until else now
-        overdue = ((key, entry) for key, entry in self._unheld.items() if entry.deadline <= limit)
+            self._last_surge = now
+        is_waiting = now - self._last_surge < SURGE_WINDOW + 2 * compute_spread(nodes, OVERLOAD_TIMEOUTS)
+        first, last = now - MAX_POSTPONEMENT, self._last_surge + FAILURE_TIMEOUT if is_waiting else -math.inf
+        due = ((key, entry) for key, entry in self._unheld.items() if entry.deadline <= now)
+        overdue = ((key, entry) for key, entry in due if not first < entry.deadline <= last)
         for key, entry in list(islice(overdue, CHANGES_PER_TICK)):
             self._end(key, entry, Status.FAILED)
 

@@ -69,7 +69,7 @@ class Attachment:
         self._router = router
         self._token = token
         self._process = f"{random.getrandbits(64):x}"
-        self._attempt = 0
+        self._attempt = self._timeouts = 0
         self._is_started = self._is_leaving = self._is_duplicate = False
         self._needs_sync = True
         """Whether the catalog may be behind this agent, as it is at the start."""
@@ -199,7 +199,7 @@ class Attachment:
     def _pace(self) -> Pace:
         """An agent that renews sessions has no time to be considerate."""
         holds_lock = time.monotonic() - self._last_renewal < SESSION_LEASE
-        return choose_pace(1 if holds_lock else self.size, self._is_urgent)
+        return choose_pace(1 if holds_lock else self.size, self._is_urgent, self._timeouts)
 
     def _choose_pause(self) -> float:
         return self._backoff.next_delay() + random.random() * self._pace.spread
@@ -220,6 +220,7 @@ class Attachment:
                     )
                     break
                 if ending == "timeout":
+                    self._timeouts += 1
                     await asyncio.sleep(random.random() * self._pace.spread)
             else:
                 self._report_failure(is_cut_off="problem" not in endings)
@@ -328,6 +329,7 @@ class Attachment:
         give_up.reschedule(None)
         self._first_attached, self._is_duplicate, self._errors = min(self._first_attached, now), False, {}
         self._backoff.reset()
+        self._timeouts = 0
         self._outcomes.advance()
         if has_joined or self._needs_sync:
             self._needs_sync = False

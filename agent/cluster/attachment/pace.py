@@ -27,9 +27,12 @@ class Pace(NamedTuple):
     """After each attempt that may have failed because servers are busy."""
 
 
-def choose_pace(nodes: int, is_urgent: bool) -> Pace:
-    """Return the pace in a datacenter of some size. `is_urgent`: the leader may still count the agent as alive."""
-    spread = compute_spread(nodes)
+def choose_pace(nodes: int, is_urgent: bool, timeouts: int) -> Pace:
+    """Return the pace in a datacenter of some size, after some attempts that have timed out.
+
+    `is_urgent`: the leader may still count the agent as alive.
+    """
+    spread = compute_spread(nodes, timeouts)
     return Pace(
         heartbeat=min(max(MIN_HEARTBEAT, nodes / HEARTBEATS_PER_SECOND), MAX_HEARTBEAT),
         echo_timeout=ECHO_TIMEOUT + spread / 15,

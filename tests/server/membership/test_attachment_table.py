@@ -125,3 +125,18 @@ def test_a_failed_agent_is_reaped_when_it_has_asked_for_that(leader):
         assert leader.changes[-1] == ("a", status)
     leader.table.reap("a", is_registered=False)
     assert not leader.table
+
+
+def test_an_agent_that_is_lost_after_a_surge_gets_no_more_time(leader):
+    for attempt in (1, 2):
+        for name in ("a", *map(str, range(1000))):
+            leader.attach(name=name, attempt=attempt)
+    leader.wait(5)
+    leader.table.detach(Detachment("a", "p", 2))
+    leader.assert_fails_after(FAILURE_TIMEOUT)
+
+
+def test_a_new_leader_of_a_thousand_agents_waits_longer_for_the_first(leader):
+    for name in (*map(str, range(999)), "a"):
+        leader.table.load(describe(name))
+    leader.assert_fails_after(53)
