@@ -125,7 +125,7 @@ async def test_a_burst_of_connections_leaves_room_for_others(monkeypatch: pytest
         protocol.connection_made(wire)
         protocol.data_received(b"%d" % number)
     assert await worker.most_at_once(200) <= 4
-    assert worker.done == list(range(200))
+    assert worker.done == sorted(range(200), reverse=over_tls)  # The oldest handshakes are the first to time out.
     assert not any(getattr(wire, "is_paused", False) for wire in wires), "what they say next is never read"
 
 
