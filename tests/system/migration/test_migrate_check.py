@@ -31,10 +31,10 @@ def test_a_running_agent_and_files_are_checked(tmp_path: Path) -> None:
     away = agent.cli("migrate", "check")
     assert away.returncode == 1
     assert "connection refused" in away.stderr
-    file.write_text('data_dir = "/x"\nbind_addr = "127.0.0.1"\nsegments = []\n')
+    file.write_text('data_dir = "/x"\nbind_addr = "127.0.0.1"\npartition = "a"\n')
     only_files = agent.cli("migrate", "check", str(file))
     assert only_files.returncode == 2
-    assert "segments: is set" in only_files.stdout and "connection refused" in only_files.stdout
+    assert "partition: is set" in only_files.stdout and "connection refused" in only_files.stdout
     damaged = data / "raft" / "raft.db"
     damaged.write_bytes(b"\0" * 99_999)
     offline = agent.cli("migrate", "check", "-offline", f"-data-dir={data}")
