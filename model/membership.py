@@ -39,7 +39,7 @@ def compute_spread(nodes: int, timeouts: int = 0) -> float:
 
 
 def format_notes(tags: Mapping[str, str]) -> str:
-    """Return the notes of `serfHealth` for an agent without gossip; only the leader writes that check."""
+    """Return the notes of `serfHealth` for an agent without gossip; agents never sync that check."""
     return _NOTES_PREFIX + ", ".join(f"{key}={value}" for key, value in sorted(tags.items()))
 
 
