@@ -8,6 +8,7 @@
     agent            creates its parts; the other top-level modules support these two
     server_role      the parts that only a server has
     host/            the process: data directory, signals, systemd
+    proxyless/       the configuration of gRPC programs without a proxy
     http/ dns/       the two interfaces
     traffic/         the counts of this host's proxies, on their way to the servers
     on_demand/       services that sleep until they are called

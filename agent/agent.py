@@ -32,6 +32,7 @@ from agent.host.data_dir import DataDir
 from agent.host.shutdown_signal import ShutdownSignal
 from agent.http.server import HttpServer
 from agent.http.transport.early_ports import Ports
+from agent.program_loader import ProgramLoader
 from agent.proxies.access_logs import ACCESS_LOG_METHOD, AccessLogStream
 from agent.proxies.grpc_ports import GrpcPorts
 from agent.proxies.pod_proxies import PodProxiesStream
@@ -195,13 +196,21 @@ class Agent:
             self.namespace_tracker,
             self.proxy_tokens,
         )
+        self.programs = ProgramLoader(self.xds_server, config.node_name, _list_domains(config), self.tasks)
         self.proxy_inspector = ProxyInspector(
-            self.delegate, config.node_name, self.proxies, self.all_proxies, self.xds_server, self.local.checks_of
+            self.delegate,
+            config.node_name,
+            self.proxies,
+            self.all_proxies,
+            self.xds_server,
+            self.local.checks_of,
+            self.programs.report,
         )
         grpc_methods: dict[str, Method] = {
             XDS_METHOD: self.xds_server.open_stream,
             POD_PROXIES_METHOD: lambda call: self.xds_server.open_stream(call, PodProxiesStream),
             ACCESS_LOG_METHOD: lambda call: AccessLogStream(self.xds_server, call),
+            **self.programs.list_methods(),
         }
         self.traffic = TrafficCollector(
             self.delegate,
@@ -271,14 +280,13 @@ class Agent:
 
     def _create_proxies(self) -> ProxySnapshots:
         config = self.config
-        domains = tuple(domain.strip(".") for domain in (config.domain, config.alt_domain) if domain)
         default_allow = (config.acl.default_intention_policy or config.acl.default_policy) == "allow"
         node_address = self.local.node.address
         cluster = ClusterSettings(
             config.datacenter,
             node_address,
             default_allow,
-            domains,
+            _list_domains(config),
             has_ipv6(),
             config.locality,
             _recursor_endpoints(config),
@@ -463,7 +471,7 @@ class Agent:
     async def announce_stop(self, is_leaving: bool) -> None:
         """Request a grace period for the running proxies, if there are any; see `mesh.services.stopped_agents`."""
         has_proxies = any(self._reads_http(key) is not None for key in self.local.services)
-        if has_proxies and self.delegate.gossip.size > 1 and not self._has_left:
+        if (has_proxies or self.programs.has_local_programs) and self.delegate.gossip.size > 1 and not self._has_left:
             await self.local.stop()  # A sync would remove the announcement.
             await self.local.announce_stop(is_leaving)
 
@@ -495,6 +503,10 @@ class Agent:
         if config.node_meta != previous.node_meta:
             self.local.replace_node(self._compose_node())
         self.local.request_full_sync()  # Operators reload after fixing the permissions of a rejected registration.
+
+
+def _list_domains(config: Config) -> tuple[str, ...]:
+    return tuple(domain.strip(".") for domain in (config.domain, config.alt_domain) if domain)
 
 
 def _recursor_endpoints(config: Config) -> tuple[Endpoint, ...]:

@@ -19,7 +19,7 @@ from connect_proxy.session_pool import ClusterEndpoint, SessionPool
 from connect_proxy.traffic import TrafficMeter
 from mesh.naming import primary_uri
 from mesh.requests import WeightedCluster
-from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, Snapshot, TlsVersions, TrustBundle
+from mesh.snapshot.parts import ClientTls, Cluster, Endpoint, ServerTls, Snapshot, TlsVersions, TrustBundle
 from rpc.tls import Tls
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -296,10 +296,10 @@ async def _open_stream(session: Session, timeout: float | None) -> Side | None:
 
 
 def _inbound_tls_settings(snapshot: Snapshot) -> tuple[tuple[str, ...], TlsVersions]:
-    """Return the protocols that callers may offer (each selects a port of the service), and the TLS versions."""
+    """Return the protocols that callers may offer (first those that select a port), and the TLS versions."""
     chains = [chain for listener in snapshot.listeners for chain in listener.chains]
-    versions = next((chain.tls.versions for chain in chains if chain.tls is not None), TlsVersions())
-    return tuple(name for chain in chains for name in chain.protocols), versions
+    tls = next((chain.tls for chain in chains if chain.tls is not None), ServerTls())
+    return (*(name for chain in chains for name in chain.protocols), *tls.alpn), tls.versions
 
 
 def _format_endpoint(endpoint: Endpoint) -> str:

@@ -8,10 +8,12 @@ import contextlib
 import errno
 import fcntl
 import os
+import signal
 import socket
 import struct
 import sys
 import time
+from collections.abc import Callable
 from typing import IO
 
 _IS_LINUX = sys.platform == "linux"
@@ -108,3 +110,11 @@ def peer_uid(connection: socket.socket) -> int | None:
         return None
     _, uid, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
     return int(uid)
+
+
+def end_with_parent() -> Callable[[], object] | None:
+    """Return what a child calls before `exec`, to get SIGTERM when this process dies; None on macOS."""
+    import ctypes
+
+    prctl, set_death_signal = getattr(ctypes.CDLL(None), "prctl", None), 1
+    return None if prctl is None else lambda: prctl(set_death_signal, signal.SIGTERM)

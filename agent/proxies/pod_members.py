@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from mesh.services.labels import MAIN_SERVICE, POD_UID, pod_key
+from mesh.services.native import is_grpc_program
 from mesh.snapshot.draft import PodServices
 from model.acl.authorizer import Authorizer
 from model.kinds import CONNECT_PROXY
@@ -14,14 +15,14 @@ GRACE_PERIOD = 5.0
 
 
 def find_pod_key(service: NodeService) -> str:
-    """Return the `pod_key` of a Pod's sidecar; "" for any other service."""
-    uid = (service.meta or {}).get(POD_UID) if service.kind == CONNECT_PROXY else None
-    return pod_key(uid, service.port) if uid else ""
+    """Return the `pod_key` of a Pod's sidecar, or with the port 0 of its gRPC program; "" for any other service."""
+    uid = (service.meta or {}).get(POD_UID) if service.kind == CONNECT_PROXY or is_grpc_program(service) else None
+    return pod_key(uid, service.port if service.kind else 0) if uid else ""
 
 
 def may_serve(authorizer: Authorizer, proxy: NodeService) -> bool:
     """Return whether a token may run a sidecar."""
-    return authorizer.within(proxy.namespace).allowed("service", "write", proxy.proxy.destination_service_name)
+    return authorizer.within(proxy.namespace).allowed("service", "write", proxy.destination.name)
 
 
 class PodMembers:

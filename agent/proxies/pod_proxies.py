@@ -11,8 +11,9 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 
 from agent.proxies.catalog_proxies import CatalogProxies
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
 from agent.proxies.snapshot_sources import SnapshotSource
-from agent.proxies.snapshots import ProxySnapshotHandle, ProxySnapshots
+from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.xds_server import DeltaXdsStream, TokenResolver, XdsServer
 from eventloop.memory import weakly
 from eventloop.tasks import Tasks

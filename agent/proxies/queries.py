@@ -9,7 +9,7 @@ import msgspec
 from agent.proxies.catalog_readers import CatalogReaders, require_whole
 from agent.proxies.composer import Token
 from agent.proxies.key_discovery import KeyDiscovery
-from agent.proxies.module_store import ModuleStore
+from agent.proxies.plugins.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,

@@ -71,7 +71,9 @@ class ProxyInspector:
         registry: CombinedProxyRegistry,
         xds_server: XdsServer,
         list_checks: Callable[[ScopedID], Iterable[HealthCheck]],
+        report_programs: Callable[[facts.ProxyQuery], list[facts.ProxyReport]] = lambda _: [],
     ) -> None:
+        self._report_programs = report_programs
         self._list_checks = list_checks
         self._delegate = delegate
         self._node = node
@@ -145,7 +147,7 @@ class ProxyInspector:
             self._responding -= 1
 
     async def report(self, query: facts.ProxyQuery) -> list[facts.ProxyReport]:
-        """Return reports about this agent's proxies of a service, or of a gateway's name."""
+        """Return reports about this agent's proxies and gRPC programs of a service, or of a gateway's name."""
         proxies = [
             (key, service)
             for key, main in self._registry.services.items()
@@ -154,7 +156,8 @@ class ProxyInspector:
             and service.namespace == query.namespace
             and query.service in (service.service, service.proxy.destination_service_name)
         ]
-        return list(await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies)))
+        reports = await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies))
+        return [*reports, *self._report_programs(query)]
 
     def _list_registrations(self, key: ScopedID, main: NodeService) -> tuple[NodeService, ...]:
         """Return the registrations that a proxy serves, the main one first: a Pod may have several."""

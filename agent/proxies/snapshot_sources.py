@@ -4,7 +4,8 @@ import contextlib
 from collections.abc import Callable, Collection, Mapping
 from typing import ClassVar, Protocol
 
-from agent.proxies.snapshots import ProxyRegistry, ProxySnapshotHandle, ProxySnapshots
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
+from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from mesh import naming
 from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot

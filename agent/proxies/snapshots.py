@@ -7,7 +7,7 @@ repeats it when their replies change.
 import asyncio
 import contextlib
 import logging
-import time
+import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -18,24 +18,22 @@ from agent.proxies.catalog_readers import CatalogReaders
 from agent.proxies.composer import Composer, Follower, Results, Source, Token
 from agent.proxies.queries import Queries
 from agent.proxies.shared_calls import CallsSource
+from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload
 from agent.security.leaf_certificates import LeafCertificates
 from agent.services.namespace_tracker import NamespaceTracker
-from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import Slices
-from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
-from mesh.snapshot.compose import Composition, OwnPart, compose
 from mesh.snapshot.dependencies import Dependency, Identity, Intentions, IntentionUpstreams
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
-from mesh.snapshot.parts import Endpoint, Snapshot
+from mesh.snapshot.parts import Endpoint
 from model.errors import (
     AccessDenied,
     ACLNotFound,
     NamespaceNotFound,
 )
-from model.kinds import GATEWAY_KINDS, PROXY_KINDS
+from model.kinds import PROXY_KINDS
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ExposePath, Locality, NodeService
@@ -49,8 +47,6 @@ DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
 UPDATE_RATE, MAX_UPDATE_INTERVAL = 600, 1.0
 """Proxies a second that get shared changes while those keep coming, and the most seconds that this delays one."""
-THREAD_THRESHOLD = 0.01
-"""CPU seconds above which a proxy's next composition also runs in a thread."""
 
 
 class ProxyRegistry(Protocol):
@@ -88,58 +84,6 @@ class ClusterSettings(NamedTuple):
     has_ipv6: bool = False
     locality: Locality | None = None
     recursors: tuple[Endpoint, ...] = ()
-
-
-class ProxySnapshotHandle(ChangeCounter):
-    """The current snapshot of one proxy. `version` counts its changes; 0: there is none yet."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.snapshot: Snapshot | None = None
-        self.on_change: list[Callable[[], None]] = []
-        self.thread_callbacks: list[Callable[[Snapshot], None]] = []
-        """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
-        self.needs_thread = False
-        """Whether composing is slow enough to need a thread."""
-        self.follower: Follower
-        self.own_part: OwnPart | None = None
-        self.calls: Set[SharedCalls] = frozenset()
-        """The shared parts that its last composition has asked for."""
-        self.reader: str | None = None
-        """Its token, while that is among the `CatalogReaders`."""
-        self.frozen_calls: Results = {}
-        """While that token is in doubt, the shared parts from before."""
-        self.origin: tuple[Registration, str] | None = None
-        """The registration and the token of the snapshot, if its proxy may outlive that registration."""
-        self.is_deregistered = False
-        self.is_refused = False
-        """Whether it has no certificate because its namespace is gone, or its token there has no permission."""
-        self.is_withdrawn = False
-        """Whether the proxy must give up its last snapshot, because its namespace was deleted."""
-
-    def withdraw(self) -> None:
-        """Tell the users to stop serving until there is a new snapshot."""
-        self.snapshot = self.origin = self.own_part = None
-        self.is_refused = self.is_withdrawn = True
-        self.advance()
-        for callback in self.on_change:
-            callback()
-
-    def mark_refused(self) -> None:
-        """Tell the users not to wait for a snapshot."""
-        if not self.is_refused:
-            self.is_refused = True
-            for callback in self.on_change:
-                callback()
-
-    def update(self, snapshot: Snapshot | None) -> None:
-        """Replace the snapshot; None leaves a running proxy as it is."""
-        if snapshot == self.snapshot:
-            return
-        self.snapshot, self.is_refused, self.is_withdrawn = snapshot, False, False
-        self.advance()
-        for callback in self.on_change:
-            callback()
 
 
 _ProxyKey = tuple[ScopedID, bool]
@@ -208,11 +152,7 @@ class ProxySnapshots:
         """
         proxy = proxy_id, reads_http
         if proxy not in self._handles:
-            handle = self._handles[proxy] = ProxySnapshotHandle()
-            handle.follower = Follower(proxy_id, partial(self._compose, proxy))
-            self._by_follower[handle.follower] = handle
-            self._namespaces.set_user(proxy_id.namespace, proxy, True)
-            self._compose_soon(proxy)
+            self._add(proxy, ProxySnapshotHandle())
         self._user_counts[proxy] = self._user_counts.get(proxy, 0) + 1
         expiring = self._expiry_timers.pop(proxy, None)
         if expiring is not None:
@@ -223,6 +163,25 @@ class ProxySnapshots:
             self._user_counts[proxy] -= 1
             if not self._user_counts[proxy]:
                 self._expire_later(proxy)
+
+    @contextlib.contextmanager
+    def track_stand_in(self, stand_in: StandIn, on_change: Callable[[], None]) -> Iterator[ProxySnapshotHandle]:
+        """Keep a snapshot fresh that has no other user, for exactly the duration of a `with` block."""
+        instance, handle = stand_in.instance, ProxySnapshotHandle(stand_in)
+        proxy = ScopedID(f"{instance.id} (gRPC {uuid.uuid4().hex[:12]})", instance.namespace), True
+        handle.on_change.append(on_change)
+        self._add(proxy, handle)
+        try:
+            yield handle
+        finally:
+            self._remove(proxy)
+
+    def _add(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> None:
+        self._handles[proxy] = handle
+        handle.follower = Follower(proxy[0], partial(self._compose, proxy))
+        self._by_follower[handle.follower] = handle
+        self._namespaces.set_user(proxy[0].namespace, proxy, True)
+        self._compose_soon(proxy)
 
     def list_refusals(self, proxy_id: ScopedID) -> list[str]:
         """Return the intentions that a proxy keeps although the servers now refuse its token, with their reasons."""
@@ -248,6 +207,9 @@ class ProxySnapshots:
 
     def _forget(self, proxy: _ProxyKey) -> None:
         del self._expiry_timers[proxy], self._user_counts[proxy]
+        self._remove(proxy)
+
+    def _remove(self, proxy: _ProxyKey) -> None:
         if (handle := self._handles.pop(proxy, None)) is None:
             return  # All are closed.
         del self._by_follower[handle.follower]
@@ -333,7 +295,9 @@ class ProxySnapshots:
         if self._namespaces.is_missing(self._namespace_of(proxy_id)):
             self._withdraw(handle)
             return
-        if handle.is_deregistered and handle.origin is not None:  # It may be draining, and must learn of denials.
+        if (stand_in := handle.stand_in) is not None:  # Its composition adds the defaults.
+            await self._publish(proxy, handle, self._describe(proxy, EffectiveProxy(stand_in.instance)), stand_in.token)
+        elif handle.is_deregistered and handle.origin is not None:  # It may be draining, and must learn of denials.
             await self._publish(proxy, handle, *handle.origin)
         elif service is None or service.kind not in PROXY_KINDS:
             self._release(handle)
@@ -381,7 +345,7 @@ class ProxySnapshots:
         follower.changed.clear()
         answers = self._read(handle, follower.sources)
         while True:
-            composition = await _compose_or_offload(handle, registration, answers)
+            composition = await compose_or_offload(handle, registration, answers)
             handle.own_part = composition.own
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
@@ -505,30 +469,3 @@ def _has_lost_token(follower: Follower) -> bool:
 def _is_identity_refused(handle: ProxySnapshotHandle, dependencies: Iterable[Dependency[Any]]) -> bool:
     followed = (handle.follower.sources.get(item) for item in dependencies if isinstance(item, Identity))
     return any(item and isinstance(item.source.error, AccessDenied | NamespaceNotFound) for item in followed)
-
-
-async def _compose_or_offload(
-    handle: ProxySnapshotHandle, registration: Registration, answers: Mapping[Dependency[Any], Any]
-) -> Composition:
-    """Compose on the event loop if that is quick; otherwise start over in a thread."""
-    if not handle.needs_thread and registration.service.kind not in GATEWAY_KINDS:
-        try:
-            return run_within_budget(lambda: compose(registration, answers, handle.own_part))
-        except BudgetExceeded:
-            handle.needs_thread = True
-    return await asyncio.to_thread(_compose_in_thread, handle, registration, answers)
-
-
-def _compose_in_thread(
-    handle: ProxySnapshotHandle, registration: Registration, answers: Mapping[Dependency[Any], Any]
-) -> Composition:
-    """Compose in a thread; all data that it reads is immutable."""
-    start = time.thread_time()
-    composition = compose(registration, answers, handle.own_part)
-    if composition.snapshot is not None:  # An incomplete composition does not predict how long a complete one takes.
-        handle.needs_thread = time.thread_time() - start > THREAD_THRESHOLD
-    if composition.snapshot is not None and composition.snapshot != handle.snapshot:
-        for callback in list(handle.thread_callbacks):
-            with contextlib.suppress(Exception):  # The same error is raised, and logged, on the event loop.
-                callback(composition.snapshot)
-    return composition

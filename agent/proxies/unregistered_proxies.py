@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 from collections import ChainMap
 from collections.abc import Awaitable, Callable, Mapping
+from typing import cast
 
 import msgspec
 
@@ -96,7 +97,7 @@ class CombinedProxyRegistry:
         registered, catalogued = self._registered.services, self.catalogued.services
         if not self._described and not catalogued:
             return registered
-        return ChainMap(self._described, catalogued, dict(registered))
+        return ChainMap(self._described, catalogued, cast(dict[ScopedID, NodeService], registered))
 
     def find_effective(self, proxy_id: ScopedID) -> EffectiveProxy | None:
         """See `ProxyRegistry`. The catalog has merged the defaults, and unregistered proxies have none."""

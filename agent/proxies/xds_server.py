@@ -649,12 +649,15 @@ class DeltaXdsStream:
         return not owned or not all(item.startswith(prefixes) for item in owned)
 
     def _finish_with(self, error: RpcError) -> None:
-        if isinstance(error, ACLNotFound):
-            code = Code.UNAUTHENTICATED
-        else:
-            code = Code.PERMISSION_DENIED if isinstance(error, PermissionDenied) else Code.UNAVAILABLE
         log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, error.text)
-        self._call.finish(code, error.text)
+        self._call.finish(refusal_code(error), error.text)
+
+
+def refusal_code(error: RpcError) -> Code:
+    """Return the status that ends a stream whose token is refused, or cannot be checked."""
+    if isinstance(error, ACLNotFound):
+        return Code.UNAUTHENTICATED
+    return Code.PERMISSION_DENIED if isinstance(error, PermissionDenied) else Code.UNAVAILABLE
 
 
 def _match_owners(proxies: Collection[str]) -> Callable[[str], bool]:

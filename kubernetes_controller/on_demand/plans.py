@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from kubernetes_controller.annotation_names import STATUS, TRANSPARENT_STATUS
+from kubernetes_controller.annotation_names import GRPC_STATUS, STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, OwnerReference, Pod, PodStatus, Service
 from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.pods.injection import SIDECAR, Injection, admit
@@ -92,7 +92,7 @@ def predict_pod(deployment: Deployment, injection: Injection, namespace: Metadat
     spec = {"serviceAccountName": "default", **msgspec.json.decode(template.spec)}
     document = {"metadata": msgspec.to_builtins(template.metadata), "spec": spec}
     pod = msgspec.convert(admit(document, injection, namespace)[0] or document, Pod)
-    if pod.metadata.annotations.get(STATUS) != "injected":
+    if pod.metadata.annotations.get(STATUS) != "injected" or GRPC_STATUS in pod.metadata.annotations:
         raise SleepError("its Pods get no proxy, and only calls through the mesh wake it")
     if (settings := parse_annotations(pod)).additional_services:
         raise SleepError("its Pods have several proxies")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import yaml
 
-from kubernetes_controller.annotation_names import PREFIX
+from kubernetes_controller.annotation_names import GRPC_AGENT, PREFIX, TEMPLATES
 from kubernetes_controller.other_meshes.switches import ISTIO, ISTIO_INJECT, LINKERD
 from model.go.durations import parse_duration
 
@@ -105,6 +105,7 @@ def _proxy_config(text: str) -> Iterator[tuple[str, str]]:
 
 _TRANSLATIONS: dict[str, Callable[[str], _Result]] = {
     ISTIO_INJECT: _nothing,
+    TEMPLATES: lambda text: [] if text == GRPC_AGENT else [("", f"has no effect other than {GRPC_AGENT}")],
     "proxy.istio.io/config": _proxy_config,
     "sidecar.istio.io/componentLogLevel": _envoy_flag("--component-log-level"),
     "sidecar.istio.io/interceptionMode": _only("REDIRECT"),

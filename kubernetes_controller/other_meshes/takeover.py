@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from kubernetes_controller.annotation_names import INJECT, PREFIX, PROXY, STATUS, TRANSPARENT
+from kubernetes_controller.annotation_names import GRPC_AGENT, INJECT, PREFIX, PROXY, STATUS, TEMPLATES, TRANSPARENT
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.other_meshes.annotations import IDENTITY_PORTS, translate_annotations
@@ -91,7 +91,12 @@ def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: 
 
 def is_gateway(pod: Pod) -> bool:
     """Return whether a Pod is an injected gateway of Istio."""
-    return pod.metadata.annotations.get("inject.istio.io/templates") == "gateway"
+    return pod.metadata.annotations.get(TEMPLATES) == "gateway"
+
+
+def asks_for_grpc(pod: Pod) -> bool:
+    """Return whether a Pod is to be in the mesh by gRPC's own xDS, without a proxy."""
+    return GRPC_AGENT in map(str.strip, pod.metadata.annotations.get(TEMPLATES, "").split(","))
 
 
 def _describe_other_proxy(pod: Pod, mesh: str) -> str:
@@ -137,7 +142,7 @@ def prepare_pod(
             translated[TRANSPARENT] = "true"  # Otherwise callers would get past its policies.
         if decision.switch is not None and decision.switch.mode == AMBIENT and PROXY not in namespace.labels:
             translated[PROXY] = "node"
-        elif ISTIO in replacement.meshes and proxies != "node":
+        elif ISTIO in replacement.meshes and proxies != "node" and not asks_for_grpc(pod):
             translated |= _merge_metrics(annotations)
         annotations = {**translated, **annotations, INJECT: "true"}
         labels[DEFAULTS] = replacement.entry

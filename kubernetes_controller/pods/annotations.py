@@ -12,8 +12,9 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
-from kubernetes_controller.annotation_names import META, PREFIX, PROXY
+from kubernetes_controller.annotation_names import GRPC_AGENT, GRPC_STATUS, META, PREFIX, PROXY, STATUS
 from kubernetes_controller.client.objects import Pod
+from kubernetes_controller.other_meshes.takeover import asks_for_grpc
 from kubernetes_controller.pods.resources import RESOURCES, parse_amount
 from mesh.services.metadata import metadata_problem
 from mesh.services.ports import MAX_PORTS, is_port_name
@@ -84,6 +85,8 @@ class PodSettings(msgspec.Struct, frozen=True):
     """Additional services that the Pod provides, with their ports; each has its own proxy."""
     shared: bool = False
     """Whether it uses its node's proxy."""
+    is_grpc: bool = False
+    """Whether it is a gRPC program without a proxy."""
     upstreams: tuple[dict[str, Any], ...] = ()
     tags: tuple[str, ...] = ()
     meta: dict[str, str] = {}
@@ -167,6 +170,9 @@ class _Parser:
             envoy_arguments=self._envoy_arguments(),
             resources=self._resources(),
         )
+        annotations = self._pod.metadata.annotations
+        if GRPC_STATUS in annotations if STATUS in annotations else asks_for_grpc(self._pod):
+            settings = self._without_proxy(settings)
         for name in self._unread:
             if name in _UNSUPPORTED_ANNOTATIONS:
                 self._problems.append(f"{PREFIX}{name} has no effect")
@@ -175,6 +181,23 @@ class _Parser:
             ):
                 self._problems.append(f"{PREFIX}{name} is unknown")
         return msgspec.structs.replace(settings, problems=tuple(self._problems[:20]))
+
+    def _without_proxy(self, settings: PodSettings) -> PodSettings:
+        self._problems += (
+            f"{PREFIX}{name} has no effect, as {GRPC_AGENT} runs no proxy"
+            for name in (*_SIDECAR_ONLY, "connect-service-upstreams", "proxy-config-map", "enable-metrics")
+            if PREFIX + name in self._pod.metadata.annotations
+        )
+        return msgspec.structs.replace(
+            settings,
+            is_grpc=True,
+            shared=False,
+            transparent=False,
+            additional_services={},
+            upstreams=(),
+            metrics_port=0,
+            envoy_arguments=(),
+        )
 
     def _pop(self, name: str, parse: Callable[[str], T], default: T) -> T:
         text = self._unread.pop(name, "").strip()

@@ -14,6 +14,7 @@ import msgspec
 
 from kubernetes_controller.annotation_names import (
     EXPOSED,
+    GRPC_STATUS,
     LOOPBACK_STATUS,
     MANAGED_BY,
     MANAGER,
@@ -37,6 +38,9 @@ WAIT_FOR_REDIRECTION = "lictor-wait-redirect"
 REDIRECTOR = "lictor-redirector"
 """The DaemonSet for which that container waits."""
 TOKEN_DIRECTORY = "/var/run/secrets/lictor"
+GRPC_DIRECTORY = "/var/run/secrets/lictor-grpc"
+_GRPC_VOLUME = {"name": "lictor-grpc", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
+_GRPC_MOUNT = {"name": "lictor-grpc", "mountPath": GRPC_DIRECTORY}
 USER = 5995
 """The proxy's user ID, by which a transparent proxy's own connections are recognized."""
 INBOUND_PORT = 20000
@@ -130,7 +134,10 @@ def inject(
     injected = copy.deepcopy(dict(pod))
     metadata, spec = injected.setdefault("metadata", {}), injected.setdefault("spec", {})
     annotations = metadata["annotations"] = {**(metadata.get("annotations") or {}), STATUS: "injected"}
-    if injection.prefers_transparent and TRANSPARENT not in annotations and TRANSPARENT not in labels:
+    annotations.pop(GRPC_STATUS, None)
+    if settings.is_grpc:
+        annotations[GRPC_STATUS] = "enabled"
+    elif injection.prefers_transparent and TRANSPARENT not in annotations and TRANSPARENT not in labels:
         obstacle = find_obstacle(settings, labels, injection.node_redirect)
         annotations[BY_DEFAULT] = obstacle or "true"
         settings = read_pod_settings(pod, injection, {**labels, TRANSPARENT: str(not obstacle)})
@@ -139,6 +146,8 @@ def inject(
     init_containers = list(spec.get("initContainers") or ())
     for container in (*init_containers, *containers):
         _set_upstream_variables(container, settings)
+        if settings.is_grpc:
+            _add_grpc_directory(container)
     probes = Probes([], {})
     if settings.transparent:
         annotations[TRANSPARENT_STATUS] = "enabled"
@@ -171,7 +180,7 @@ def inject(
         spec["initContainers"] = init_containers
     if injection.minor >= PRESTOP_SLEEP:
         _delay_shutdown(containers, settings.drain, spec.get("terminationGracePeriodSeconds", DEFAULT_GRACE_PERIOD))
-    spec["volumes"] = [*(spec.get("volumes") or ()), *volumes()]
+    spec["volumes"] = [*(spec.get("volumes") or ()), *volumes(), *([_GRPC_VOLUME] if settings.is_grpc else ())]
     add_resources(spec, pod.get("spec") or {}, injection.resources, settings.resources, injection.limit_ranges)
     return injected
 
@@ -191,6 +200,9 @@ def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[s
         if settings.service_metrics_port:
             flags.append(f"-service-metrics={settings.service_metrics_port}{settings.service_metrics_path}")
     container = proxy_container(injection, settings.envoy_arguments, flags)
+    if settings.is_grpc:
+        container["args"].append(f"-grpc-dir={GRPC_DIRECTORY}")
+        container["volumeMounts"].append(_GRPC_MOUNT)
     name = f"{SIDECAR}-{number}" if number else SIDECAR
     ready = {"path": "/ready", "port": READY_PORT + number}
     # A busy proxy must not take its Pod out of service: only half a minute without a response counts.
@@ -326,6 +338,16 @@ def _set_upstream_variables(container: dict[str, Any], settings: PodSettings) ->
                 variables.append({"name": variable, "value": value})
     if variables:
         container["env"] = [*(container.get("env") or ()), *variables]
+
+
+def _add_grpc_directory(container: dict[str, Any]) -> None:
+    """Give a container the bootstrap file of gRPC, in place of any that it names, such as Istio's."""
+    from mesh.proxyless.bootstrap import program_environment
+
+    variables = program_environment(GRPC_DIRECTORY)
+    others = [entry for entry in container.get("env") or () if entry.get("name") not in variables]
+    container["env"] = [*({"name": name, "value": value} for name, value in variables.items()), *others]
+    container["volumeMounts"] = [*(container.get("volumeMounts") or ()), {**_GRPC_MOUNT, "readOnly": True}]
 
 
 def _delay_shutdown(containers: list[dict[str, Any]], seconds: int, grace: int) -> None:

@@ -92,7 +92,8 @@ class MeshServices:
 def _ready_instances(registrations: Registrations) -> Iterator[_Instance]:
     for body in registrations.values():
         service = body["Service"]
-        if service.get("Kind") == CONNECT_PROXY and body["Check"]["Status"] == PASSING:
-            ports = service["Proxy"].get("LocalServicePorts", ())
+        proxy = service.get("Proxy", {})
+        if (service.get("Kind") == CONNECT_PROXY or "Connect" in service) and body["Check"]["Status"] == PASSING:
+            ports = proxy.get("LocalServicePorts") or service.get("Ports", ())
             names = frozenset(port["Name"] for port in ports if not port["Default"])
-            yield _Instance(service["Proxy"]["DestinationServiceName"], names)
+            yield _Instance(proxy.get("DestinationServiceName") or service["Service"], names)

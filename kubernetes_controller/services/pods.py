@@ -240,9 +240,11 @@ class PodSync:
             keeps_default_port=not self._map.mirroring.is_enabled,
             opaque=opaque,
         )
-        allowed, problems = [], []
+        allowed, problems = list[Membership](), []
         for item in candidates:
-            if reason := self._claim_problem(pod, item.name):
+            if settings.is_grpc and allowed:
+                problems.append(f"it cannot be the service {item.name!r}: without a proxy, it has one certificate")
+            elif reason := self._claim_problem(pod, item.name):
                 problems.append(f"it cannot be the service {item.name!r}: {reason}")
                 # Its rollout must stop, but a Pod that serves calls must not lose them because of another Service.
                 if item is candidates[0] and (pod.status.phase != "Running" or waiting_container(pod)):

@@ -30,6 +30,7 @@ from mesh.services.labels import (
     shadow_key,
 )
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
+from mesh.services.native import GRPC_NATIVE
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
@@ -80,6 +81,8 @@ def _compose_metadata(pod: Pod, settings: PodSettings, service: str) -> dict[str
     """Return a Pod's labels with its other metadata; a label that this overrides stays visible to policies."""
     labels = {metadata_key(label): value for label, value in _list_labels(pod).items()}
     others = {**settings.meta, **origin_metadata(service, pod)}
+    if settings.is_grpc or GRPC_NATIVE in labels | others:
+        others[GRPC_NATIVE] = str(settings.is_grpc).lower()
     shadowed = {shadow_key(key): value for key, value in labels.items() if others.get(key, value) != value}
     return labels | others | shadowed
 
@@ -142,6 +145,11 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         instance["Ports"] = proxy["LocalServicePorts"] = [
             {"Name": port.name, "Port": port.number, "Default": port is ports[0]} for port in ports
         ]
+    endpoint = Endpoint(conditions=Conditions(membership.is_ready), zone=membership.zone)
+    main_meta = {**meta, MAIN_SERVICE: "true"} if membership.is_main else meta
+    if settings.is_grpc:
+        instance |= {"Meta": main_meta, **({"Connect": {"Native": True}} if ports else {})}
+        return node_registrations(pod, endpoint, instance, namespace=membership.namespace)
     sidecar = {
         "Kind": CONNECT_PROXY,
         "ID": f"{pod.metadata.name}-{proxy_name}",
@@ -149,9 +157,8 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         "Port": INBOUND_PORT + number,
         "Proxy": proxy,
         **common,
-        "Meta": {**meta, MAIN_SERVICE: "true"} if membership.is_main else meta,
+        "Meta": main_meta,
     }
-    endpoint = Endpoint(conditions=Conditions(membership.is_ready), zone=membership.zone)
     return node_registrations(pod, endpoint, instance, sidecar, namespace=membership.namespace)
 
 

@@ -8,6 +8,7 @@ from mesh.chains import UDP
 from mesh.explain.extensions import accepts_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, visible_lookup
 from mesh.explain.findings import Findings, Level
+from mesh.explain.grpc_programs import check_native_callers
 from mesh.explain.instances import Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.timeouts import default_timeout
@@ -22,6 +23,7 @@ from mesh.services.central_defaults import (
     upstreams_of,
     with_defaults,
 )
+from mesh.services.native import is_grpc_program
 from mesh.services.stopped_agents import is_stopping
 from mesh.services.validation import service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle
@@ -55,8 +57,8 @@ def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -
         return CallPath(
             api_gateway=services[0].kind == EntryKind.API_GATEWAY, default_timeout=default_timeout(services[0])
         )
-    if any(service.connect.native for service in services):
-        return CallPath(place=locality_of(rows[0]))
+    if any(service.connect.native or is_grpc_program(service) for service in services):
+        return check_native_callers(call, rows, cluster, findings)
     proxies = cluster.instances(InstanceQuery(call.source, connect=True))
     sidecars = [] if isinstance(proxies, Unknown) else [row for row in proxies if _is_sidecar(row, call.source.name)]
     if not sidecars and not call.peer and accepts_plain_calls(call.destination, cluster):

@@ -12,6 +12,7 @@ from mesh.explain.extensions import check_extensions
 from mesh.explain.external_hosts import check_egress, check_external_target, resolve_host
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, target_for
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
+from mesh.explain.grpc_programs import check_handshake, check_native_server
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.pods import check_shared_port, find_deciding_service
 from mesh.explain.policies import check_access
@@ -249,6 +250,11 @@ class _Destination(NamedTuple):
                 row_findings.fault("udp-not-received", f"{row.service.id} accepts no datagrams: only sidecars do")
             elif row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY:
                 self._check_terminating_gateway(row, row.service, target.service_ref, datacenter, row_findings)
+            else:
+                sends_http1 = self.protocol == "http" and not self.is_declared
+                check_native_server(row, reports, self.call, self.way, sends_http1, row_findings)
+            if self.way.is_grpc and row.service is not None and row.service.kind:
+                check_handshake(row.service, self.protocol, row_findings)
             if not row_findings.has_fault:
                 self._check_endpoint(row, unreachable, row_findings)
             results.append(row_findings)

@@ -94,6 +94,7 @@ class CallPath(NamedTuple):
     destination. Calls of an `api_gateway` use that gateway's routes, and `plain` ones come without any proxy.
     `redelivers`: whether all the caller's proxies retry undelivered calls. `default_timeout` is theirs for requests in
     seconds, 0 for none, None if it is unknown. `lacks_route`: all are transparent, and report no way there.
+    `is_grpc`: the callers are gRPC programs without proxies.
     """
 
     datacenter: str = ""
@@ -110,6 +111,7 @@ class CallPath(NamedTuple):
     redelivers: bool = False
     default_timeout: float | None = None
     lacks_route: bool = False
+    is_grpc: bool = False
 
 
 class ProxyState(Wire, frozen=True):
@@ -177,7 +179,8 @@ class ProxyReport(Wire, frozen=True):
     `ports` are those of the service behind it, None if they could not be probed; `endpoints` are those of the query
     that cannot be reached, with the reason. `request_timeout` is its own for the service's responses, in seconds: 0 for
     none, None for Envoy's default. `pod_services` are those of a Pod that has several, the main one first.
-    `lacks_route`: it is transparent, and has nothing for the `called` service of the query.
+    `lacks_route`: it is transparent, and has nothing for the `called` service of the query. A gRPC program is
+    reported like a proxy, with the `server_ports` for which it has asked for rules.
     """
 
     endpoints: Annotated[dict[str, str] | None, WIRE_OMIT] = None
@@ -187,6 +190,7 @@ class ProxyReport(Wire, frozen=True):
     state: ProxyState = ProxyState()
     request_timeout: Annotated[float | None, OMIT, WIRE_OMIT] = None
     pod_services: Annotated[list[PodService] | None, OMIT, WIRE_OMIT] = None
+    server_ports: Annotated[list[int] | None, OMIT, WIRE_OMIT] = None
     lacks_route: Annotated[bool, OMIT, WIRE_OMIT] = False
 
 

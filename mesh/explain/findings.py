@@ -59,6 +59,15 @@ ADVICE = {
     "proxy-problem": "Correct this setting.",
     "envoy-refuses": "Correct the entry or escape hatch behind it; until then, Envoy keeps its last valid state.",
     "certificate-expired": "Find out why it was not renewed: check the agent's log and the machine's clock.",
+    # gRPC programs
+    "grpc-not-running": (
+        "Start it: lictor connect grpc -for=ID -- PROGRAM. "
+        "If it is running, check its token: it enforces its last intentions, not the present ones."
+    ),
+    "grpc-no-server": "Use gRPC's xDS server, with xDS credentials, at the registered port.",
+    "grpc-needs-protocol": "Set protocol = grpc in the service-defaults of the called service.",
+    "grpc-closed": "Remove that setting, or give the service an Envoy.",
+    "grpc-problem": "Give the service an Envoy if it needs this.",
     # Where calls lead
     "redirect-loop": "Remove one of the redirects from the service-resolver entries.",
     "splitter-loop": "Remove one of the splitters in the loop.",

@@ -15,6 +15,7 @@ from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
 from mesh.policies.rules import for_plain_callers, instance_authorization, intention_authorization, with_policies
 from mesh.policies.selection import Policies, Workload, select, workload_of
 from mesh.requests import JwtRequirement
+from mesh.services.native import is_grpc_program
 from mesh.services.ports import find_port_number
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention
@@ -89,6 +90,8 @@ def _list_cases(
         number = find_port_number(instance.proxy.local_service_ports, port) or instance.proxy.local_service_port
         own_protocol = "" if port else str((instance.proxy.config or {}).get("protocol") or "")
         is_http = isinstance(chain, Unknown) or (own_protocol or chain.protocol) in L7_PROTOCOLS
+        if is_grpc_program(instance):
+            number, is_http = find_port_number(instance.ports, port) or instance.port, True
         if (key := (number if selected else 0, is_http, *map(id, selected))) not in cases:
             cases[key] = instance_authorization(base, instance, number, selected), is_http
     return list(cases.values())

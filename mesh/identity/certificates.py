@@ -68,6 +68,12 @@ def key_pem(key: PrivateKey) -> str:
     ).decode()
 
 
+def to_pkcs8(pem: str) -> str:
+    """Return a private key in the only form that all TLS libraries read. Raises CertificateError."""
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    return load_key(pem).private_bytes(*form).decode()
+
+
 def load_key(pem: str) -> PrivateKey:
     """Read a private key. Raises CertificateError."""
     try:

@@ -16,6 +16,7 @@ from mesh.localities import UNKNOWN_LOCALITY, locality_of
 from mesh.policies.authorization import Rule
 from mesh.policies.rules import rules_of
 from mesh.requests import Part
+from mesh.services.native import is_grpc_program
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import (
     CLUSTER,
@@ -48,6 +49,7 @@ from model.structs.catalog import (
     MeshGatewayConfig,
     NodeService,
     PeeringServiceMeta,
+    ServiceID,
     ServiceRef,
 )
 from model.structs.catalog_rpc import (
@@ -368,6 +370,7 @@ class Instances(Part, frozen=True):
     """Whether the endpoints are on hosts whose agents are stopping, because there are no others."""
     wake_timeout: int = 0
     handshake_delay: int = 0
+    has_grpc_programs: bool = False
 
 
 class Endpoints(Dependency[Instances], frozen=True):
@@ -420,6 +423,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             is_last_resort=endpoints != healthy,
             wake_timeout=(timeout := wake_timeout(services)),
             handshake_delay=timeout and handshake_delay(services),
+            has_grpc_programs=any(map(is_grpc_program, services)),
             places=self._localities(rows),
             direct=direct_addresses(row for row in rows if row.service and is_dialed_directly(row.service)),
             pods=pod_addresses(services),
@@ -489,6 +493,7 @@ class QueryInstances(Part, frozen=True):
     namespace: Stored = ""
     wake_timeout: int = 0
     handshake_delay: int = 0
+    has_grpc_programs: bool = False
 
 
 class QueryResult(Dependency[QueryInstances], frozen=True):
@@ -506,7 +511,8 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
         endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != self.datacenter)
         services = [row.service for row in reply.nodes or ()]
         waits = wake_timeout(services), handshake_delay(services)
-        return QueryInstances(reply.service, reply.datacenter, endpoints, reply.namespace, *waits)
+        has_grpc = any(map(is_grpc_program, filter(None, services)))
+        return QueryInstances(reply.service, reply.datacenter, endpoints, reply.namespace, *waits, has_grpc)
 
 
 class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
@@ -587,15 +593,17 @@ class Entries(Dependency[tuple[Any, ...]], frozen=True):
 
 
 class Defaults(Dependency[ServiceConfigResponse], frozen=True):
-    """The central defaults of a service's proxies."""
+    """The central defaults of a service's proxies, and of their calls to some upstreams."""
 
     method = "ConfigEntry.ResolveServiceConfig"
     is_of_catalog = True
     service: str
     datacenter: str
+    upstreams: tuple[ServiceID, ...] = ()
 
     def request(self) -> Query:
-        return ServiceConfigRequest(name=self.service, datacenter=self.datacenter)
+        upstreams = list(self.upstreams) or None
+        return ServiceConfigRequest(name=self.service, datacenter=self.datacenter, upstream_ids=upstreams)
 
     def extract(self, reply: ServiceConfigResponse) -> ServiceConfigResponse:
         return reply

@@ -226,7 +226,14 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
     if not is_reachable(address, port) or (is_unproxied(service) and not is_remote_address(address)):
         return None
     workload = workload_labels(service) if service.meta and WORKLOAD in service.meta else None
-    return Endpoint(address, port, min(weight, MAX_WEIGHT), workload=workload, is_unproxied=is_unproxied(service))
+    return Endpoint(
+        address,
+        port,
+        min(weight, MAX_WEIGHT),
+        workload=workload,
+        is_unproxied=is_unproxied(service),
+        is_native=service.connect.native,
+    )
 
 
 def workload_labels(service: NodeService) -> WorkloadLabels:

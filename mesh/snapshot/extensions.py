@@ -53,7 +53,7 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
         for extension in policy.envoy_extensions or ():
             _add_extension(draft, extension, None, trust_domain, main)
     for upstream in draft.upstreams:
-        for extension in _upstream_extensions(upstream):
+        for extension in upstream_extensions(upstream):
             _add_extension(draft, extension, upstream, trust_domain, main)
 
 
@@ -82,7 +82,8 @@ def _local_ports(draft: Draft) -> dict[str, int]:
     }
 
 
-def _upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
+def upstream_extensions(upstream: Upstream) -> Iterator[EnvoyExtension]:
+    """Yield those from the defaults of the called service."""
     items: Any = (upstream.config or {}).get(ENVOY_EXTENSIONS)
     for item in items if isinstance(items, list) else ():
         try:

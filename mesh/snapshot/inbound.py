@@ -16,6 +16,7 @@ from mesh.policies.selection import PERMISSIVE, mutual_tls_mode
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS, PORT_PROTOCOLS, TRANSPARENT
 from mesh.services.labels import ACCOUNT
+from mesh.services.native import GRPC_ALPN, HTTP2_PROTOCOLS
 from mesh.snapshot.authorization import OTHER_PORT, compose_authorization, for_port, policies_for_port
 from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.datagrams import compose_tunnel_chains
@@ -258,9 +259,12 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
         at_port = for_port(authorization_rules, number)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
+    alpn = () if is_declared and protocol == "http" else alpn_protocols(protocol)  # Callers use either version.
+    if not (port or draft.registration.reads_http) and settings.string("protocol") in HTTP2_PROTOCOLS:
+        alpn = GRPC_ALPN
     tls = ServerTls(
         peers=peers,
-        alpn=() if is_declared and protocol == "http" else alpn_protocols(protocol),  # Callers use either version.
+        alpn=alpn,
         versions=draft.tls_versions(incoming=True),
         handshake_timeout=settings.milliseconds("handshake_timeout_ms"),
     )

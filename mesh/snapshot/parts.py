@@ -145,6 +145,8 @@ class Endpoint(Part, frozen=True):
     """That of a Pod."""
     is_unproxied: bool = False
     """Whether it is a Pod without a proxy, which is called in plain text if the cluster `has_unproxied`."""
+    is_native: bool = False
+    """Whether the service itself speaks the mesh's TLS there."""
 
 
 class Limits(Part, frozen=True):

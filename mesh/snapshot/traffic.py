@@ -25,6 +25,7 @@ from mesh.requests import (
     WeightedCluster,
     header_match,
 )
+from mesh.services.native import GRPC_ALPN
 from mesh.snapshot.calls.callers import OwnLocality
 from mesh.snapshot.calls.extensions import (
     cluster_extensions,
@@ -484,12 +485,16 @@ class _ChainTranslator:
         port, alpn = self._port_of(target), alpn_protocols(self._protocol)[:1]
         if self._options.outside and not target.peer:
             return self._options.tls and msgspec.structs.replace(self._options.tls, alpn=alpn)
+        if instances.has_grpc_programs and self._protocol == "tcp":
+            alpn = GRPC_ALPN
+        elif not port:
+            alpn = ()  # Envoy then offers the version of HTTP that it speaks.
         identity = naming.service_uri(target.service_ref, target.datacenter, self._trust_domain)
         return ClientTls(
             server_name=instances.server_name or target.sni,
             identities=instances.identities or (identity,),
             peer=target.peer,
-            alpn=(port_protocol(port), *alpn) if port else (),
+            alpn=(port_protocol(port), *alpn) if port else alpn,
             versions=self._draft.tls_versions(incoming=False),
         )
 

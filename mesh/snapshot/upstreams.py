@@ -9,6 +9,7 @@ from mesh.naming import (
 )
 from mesh.requests import VirtualHost
 from mesh.services.central_defaults import UPSTREAM_ROUTERS, find_router
+from mesh.services.native import GRPC_ALPN
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
     Chain,
@@ -160,11 +161,12 @@ class Upstreams:
         service = ServiceRef(result.service, result.namespace)
         identity = naming.service_uri(service, result.datacenter, self._trust_domain)
         server_name = naming.service_sni(service, result.datacenter, self._trust_domain)
+        alpn = GRPC_ALPN if result.has_grpc_programs and protocol == "tcp" else ()
         cluster = Cluster(
             name,
             result.service,
             protocol=protocol,
-            tls=ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False)),
+            tls=ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False)),
             connect_timeout=(settings.milliseconds("connect_timeout_ms") or 5.0) + result.handshake_delay,
             limits=options.limits,
             outliers=options.outliers,

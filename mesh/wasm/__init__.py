@@ -7,5 +7,5 @@
     errors       why a pull fails
     pull         the requests of one pull, sans-IO
 
-`agent.proxies.module_store` decides when to pull.
+`agent.proxies.plugins.module_store` decides when to pull.
 """

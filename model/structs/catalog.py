@@ -297,8 +297,8 @@ class NodeService(Wire, frozen=True):
 
     @property
     def destination(self) -> "ServiceRef":
-        """The service of a sidecar."""
-        return ServiceRef(self.proxy.destination_service_name, self.namespace)
+        """The service of a sidecar, or an instance's own."""
+        return ServiceRef(self.proxy.destination_service_name if self.kind else self.service, self.namespace)
 
 
 class HealthCheckDefinition(Wire, frozen=True):

@@ -1,10 +1,12 @@
 """A gRPC call to an external server."""
 
 import asyncio
+import contextlib
 import ssl
 from collections.abc import Mapping
 
 from eventloop.resolver import connection_target
+from model.operating_system import set_keepalive
 from rpc.contexts import tls_name
 from rpc.grpc.client_connection import ClientConnection
 from rpc.grpc.connection import MAX_MESSAGE
@@ -78,6 +80,13 @@ class ClientCall:
     def set_acknowledgement_timeout(self, seconds: float) -> None:
         """Close the call if sent data stays unacknowledged by the server for `seconds`."""
         set_acknowledgement_timeout(self._writer, seconds)
+
+    def keep_alive(self, seconds: int) -> None:
+        """Close the call if the server's host is silent for `seconds`, even while nothing is sent."""
+        self.set_acknowledgement_timeout(seconds)
+        if (connection := self._writer.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError), connection.dup() as duplicate:
+                set_keepalive(duplicate, seconds // 3, seconds // 3, 2)
 
     def close(self) -> None:
         """Close the connection."""

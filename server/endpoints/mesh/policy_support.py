@@ -7,6 +7,7 @@ from gossip.consul import CLIENT_ROLE, is_older
 from gossip.core import Status
 from mesh.documents.rows import decode_rows, document_key
 from mesh.documents.state import FILES, SECURITY_KINDS, DocumentId, Outcome, Submission, SubmissionProblem
+from mesh.services.native import is_grpc_program
 from model.compat.log_formats import LogFormat
 from server.compat.older_servers import find_older_servers
 from server.endpoints.namespaces.obstacles import find_older_agents
@@ -34,7 +35,7 @@ async def find_policy_obstacle(context: Context, submission: Submission, token: 
         return "servers of Consul or of a release before 0.8"
     for instance in store.catalog.within(store.namespaces.every).all_instances()[0]:
         await checkpoint()
-        if instance.service.connect.native:
+        if instance.service.connect.native and not is_grpc_program(instance.service):
             return "a service that is in the mesh without a proxy (connect.native)"
     # Other datacenters, and built-in proxies. Namespaces have ruled out those without policies.
     obstacles = () if store.namespaces.enabled else await find_older_agents(context, token)

@@ -12,7 +12,7 @@ import pytest
 
 from agent.proxies import pod_proxies as module
 from agent.proxies.pod_proxies import PodProxiesStream, PodSnapshotSource
-from agent.proxies.snapshots import ProxySnapshotHandle
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
 from eventloop.timeouts import Timeouts
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy

@@ -16,8 +16,8 @@ import pytest
 
 from agent.proxies import xds_server as module
 from agent.proxies.access_logs import AccessLogStream
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
 from agent.proxies.snapshot_sources import HostSidecarsSource
-from agent.proxies.snapshots import ProxySnapshotHandle
 from agent.proxies.translator import Translator
 from agent.proxies.xds_server import DeltaXdsStream, XdsServer
 from eventloop import fairness

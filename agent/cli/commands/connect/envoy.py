@@ -17,7 +17,7 @@ from agent.cli.commands.connect.envoy_hot_restart import drain_options, next_epo
 from agent.cli.commands.connect.envoy_unit import UNIT_FLAGS, enable_unit
 from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.cli.commands.connect.proxy import find_sidecar
-from agent.cli.commands.connect.service_token import obtain_service_token
+from agent.cli.commands.connect.service_token import is_stored_token, obtain_service_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, default_values
 from agent.cli.output import fail
@@ -296,8 +296,7 @@ def _check_permission(api: ApiClient, service: dict[str, Any]) -> None:
 
 def _choose_token(flags: Flags, api: ApiClient, service: dict[str, Any]) -> str:
     """Return Envoy's token: the one in flags or environment, but never one that is only stored for the operator."""
-    in_environment = os.environ.get("CONSUL_HTTP_TOKEN") or os.environ.get("CONSUL_HTTP_TOKEN_FILE")
-    if not api.token or flags["token"] or flags["token-file"] or in_environment:
+    if not is_stored_token(flags, api):
         return api.token
     if name := (service.get("Proxy") or {}).get("DestinationServiceName"):
         return obtain_service_token(api, name, service.get("Namespace") or "")

@@ -1,12 +1,20 @@
 """Tokens with the identity of one service and nothing else: an Envoy's admin interface shows its token."""
 
 import contextlib
+import os
 import socket
 from typing import Any
 
 from agent.cli.errors import CommandError
+from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
+
+
+def is_stored_token(flags: Flags, api: ApiClient) -> bool:
+    """Return whether the client has the operator's stored token, rather than one from flags or environment."""
+    in_environment = os.environ.get("CONSUL_HTTP_TOKEN") or os.environ.get("CONSUL_HTTP_TOKEN_FILE")
+    return bool(api.token) and not (flags["token"] or flags["token-file"] or in_environment)
 
 
 def obtain_service_token(api: ApiClient, service: str, namespace: str, previous: str = "") -> str:

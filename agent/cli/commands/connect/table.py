@@ -10,6 +10,11 @@ _DRY_RUN = Flag(
 _PARTITION = (*BOTH, PARTITION)
 _ADMIN_HELP = "Address of Envoy's admin interface. By default, that of -sidecar-for, or else 127.0.0.1:19000."
 _ADMIN = Flag("envoy-admin-endpoint", _ADMIN_HELP)
+_GRPC_PORT = (
+    Flag("grpc-addr", "The agent's gRPC address. By default, the agent is asked. Also set by CONSUL_GRPC_ADDR."),
+    Flag("grpc-ca-file", "CA certificates (PEM) for -grpc-addr with https. Also set by CONSUL_GRPC_CACERT."),
+    Flag("grpc-ca-path", "Directory of CA certificates for -grpc-addr. Also set by CONSUL_GRPC_CAPATH."),
+)
 _SIDECAR = (
     Flag("namespace", "Namespace of -sidecar-for. Also set by CONSUL_NAMESPACE.", names="namespace"),
     Flag("sidecar-for", "ID of the service whose Envoy to find on this host.", names="service-id"),
@@ -255,11 +260,7 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
                 False,
             ),
             Flag("gateway", "Run a gateway of this kind.", names="|api|ingress|mesh|terminating|"),
-            Flag(
-                "grpc-addr", "The agent's gRPC address. By default, the agent is asked. Also set by CONSUL_GRPC_ADDR."
-            ),
-            Flag("grpc-ca-file", "CA certificates (PEM) for -grpc-addr with https. Also set by CONSUL_GRPC_CACERT."),
-            Flag("grpc-ca-path", "Directory of CA certificates for -grpc-addr. Also set by CONSUL_GRPC_CAPATH."),
+            *_GRPC_PORT,
             Flag("host", "Run one proxy for all services that are registered with the agent.", "bool", False),
             Flag("ignore-envoy-compatibility", "Skip the check of Envoy's version.", "bool", False),
             Flag("mesh-gateway", "Deprecated alias of -gateway=mesh.", "bool", False),
@@ -312,6 +313,31 @@ their proxy if it exits. It serves the services of every namespace that its toke
         "[-- ENVOY-OPTIONS]",
         TENANT,
         "Error running Envoy",
+        child=True,
+    ),
+    "connect grpc": Command(
+        ".grpc_program",
+        "run",
+        "Runs a gRPC program in the mesh, without a proxy",
+        (
+            Flag("dir", "Private directory for the program's files. By default, a temporary one.", names="file"),
+            Flag("for", "ID of the service that the program is (required).", names="service-id"),
+            *_GRPC_PORT,
+        ),
+        """
+Runs a program that uses gRPC's xDS credentials: it dials xds:///SERVICE, and its xDS server enforces intentions. The
+command keeps the token, renews the program's certificate, and reports settings that gRPC cannot follow. It passes
+signals on, and ends with the program's exit code.
+
+With -dir and no program, it runs beside one, which needs the variables in the file DIR/environment.
+
+    $ lictor services register -name=api -port=9000 -grpc-native
+    $ lictor connect grpc -for=api -- ./server
+    $ lictor connect grpc -for=api -dir=/run/api-grpc
+""",
+        "[-- PROGRAM [ARGUMENT...]]",
+        TENANT,
+        "Error running the gRPC program",
         child=True,
     ),
     "connect proxy": Command(

@@ -13,6 +13,7 @@ from agent.cli.output import fail, print_json, print_table
 from agent.cli.style import paint_status
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
+from mesh.services.native import GRPC_NATIVE
 from model.go.durations import SECOND, format_duration
 from model.go.errors import format_address
 from model.go.text import go_quote
@@ -21,7 +22,7 @@ from model.namespaces import ANY_NAMESPACE
 
 DESCRIPTION_FLAGS = (
     *("address", "check-http", "check-interval", "check-tcp", "check-ttl", "id", "kind", "meta", "name", "port"),
-    *("protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
+    *("grpc-native", "protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
 )
 """The flags that describe a service without a file."""
 DEFAULT_INTERVAL = 10 * SECOND
@@ -72,6 +73,12 @@ def _definition_from_flags(flags: Flags) -> dict[str, Any]:
         name: _parse_tagged_address(name, address) for name, address in flags["tagged-address"].items()
     }
     body["Checks"] = _checks_from_flags(flags)
+    if flags["grpc-native"]:
+        if other := next((name for name in ("sidecar", "upstream", "socket", "kind") if flags[name]), ""):
+            raise CommandError(f"Error: -grpc-native cannot be combined with -{other}: the program dials xds:///NAME")
+        if flags["protocol"] == "http":
+            raise CommandError("Error: -grpc-native cannot be combined with -protocol=http, which is HTTP/1")
+        body |= {"Meta": {**flags["meta"], GRPC_NATIVE: "true"}, "Connect": {"Native": bool(flags["port"])}}
     if flags["sidecar"] or flags["upstream"]:
         body["Connect"] = {"SidecarService": _sidecar_from_flags(flags)}
     return {key: value for key, value in body.items() if value}
@@ -189,6 +196,8 @@ def register(flags: Flags) -> int:
             print(f"Warning: DNS cannot find {go_quote(name)}: use letters, digits and hyphens", file=sys.stderr)
     if flags["protocol"]:
         _set_protocol(api, flags["name"], flags["protocol"])
+    elif flags["grpc-native"] and flags["port"]:
+        _set_protocol(api, flags["name"], "grpc", is_default=True)
     return 0
 
 
@@ -213,14 +222,14 @@ def _register_service(api: ApiClient, name: str, definition: dict[str, Any]) -> 
         time.sleep(1)
 
 
-def _set_protocol(api: ApiClient, service: str, protocol: str) -> None:
+def _set_protocol(api: ApiClient, service: str, protocol: str, is_default: bool = False) -> None:
     """Set the protocol in a service's defaults, and keep their other fields. Raises CommandError."""
     kind = EntryKind.SERVICE_DEFAULTS
     problem = "others keep changing the entry; run this again"
     try:
         for _ in range(3):  # Other instances may be registering at the same time.
             entry = api.find(f"/v1/config/{kind}/{service}") or {"Kind": kind, "Name": service}
-            if (previous := entry.get("Protocol")) == protocol:
+            if (previous := entry.get("Protocol")) == protocol or (previous and is_default):
                 return
             if owner := next(filter(None, map((entry.get("Meta") or {}).get, ("applied-by", "external-source"))), ""):
                 problem = f"the entry comes from {go_quote(owner)}, which would undo this; change it there"

@@ -291,6 +291,13 @@ Lists the services that peers export to this cluster, in all namespaces.
             Flag("check-interval", "Interval of -check-http and -check-tcp. By default, 10s.", "duration", None),
             Flag("check-tcp", "Check that the service accepts connections at its address and port.", "bool", False),
             Flag("check-ttl", "Add a check that fails unless the service reports within this time.", "duration", None),
+            Flag(
+                "grpc-native",
+                "Register a gRPC program without a proxy, which `lictor connect grpc` then runs. With -port, the "
+                "protocol becomes grpc unless the service has one.",
+                "bool",
+                False,
+            ),
             Flag("id", "ID of the service. By default, its name."),
             Flag(
                 "kind", "Kind of the service.", names="|connect-proxy|ingress-gateway|mesh-gateway|terminating-gateway|"

@@ -12,6 +12,7 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from mesh import naming
 from mesh.services.labels import MAIN_SERVICE, POD_UID, pod_key
+from mesh.services.native import GRPC_NATIVE
 from model.errors import ACLDisabled, ACLNotFound
 from model.kinds import CONNECT_PROXY
 from model.namespaces import ANY_NAMESPACE, Stored, stored
@@ -52,9 +53,11 @@ class PodLogin:
         credential: Callable[[], str],
         service: str = "",
         number: int = 0,
+        is_grpc: bool = False,
     ) -> None:
         """`credential` returns the token of the service account, or raises CommandError. Without an auth method, ACLs
-        are disabled. `service` and `number` distinguish several proxies of the same Pod.
+        are disabled. `service` and `number` distinguish several proxies of the same Pod. One that `is_grpc` has none,
+        and its instance takes their place.
         """
         self._servers = servers
         self._pod = pod
@@ -62,6 +65,7 @@ class PodLogin:
         self._credential = credential
         self._service = service
         self._number = number
+        self._kind_filter = f'Meta["{GRPC_NATIVE}"] == "true"' if is_grpc else 'Kind != ""'
         self._has_renewed = self._is_refused = False
         self.token = ""
 
@@ -94,7 +98,7 @@ class PodLogin:
     def _list_proxies(self) -> list[dict[str, Any]]:
         """Return the Pod's proxies in all namespaces, with central defaults."""
         pod = self._pod
-        query_filter = f'Kind != "" and Meta["{POD_UID}"] == "{pod.uid}"'
+        query_filter = f'{self._kind_filter} and Meta["{POD_UID}"] == "{pod.uid}"'
         if self._service:
             query_filter += f' and Proxy.DestinationServiceName == "{self._service}"'
         path, query = f"/v1/catalog/node-services/{pod.node}", {"filter": query_filter, "merge-central-config": True}

@@ -33,7 +33,7 @@ def run(flags: Flags) -> int:
     pod = current_pod()
     if not flags["servers"]:
         return fail("-servers must be set: this command is meant for Pods with an injected proxy")
-    binary = find_binary(flags["envoy-binary"])
+    binary = "" if flags["grpc-dir"] else find_binary(flags["envoy-binary"])
     authority = read_file(flags["ca-file"]) if flags["ca-file"] else os.environ.get("CONSUL_CACERT_PEM", "")
     with tempfile.TemporaryDirectory() as temporary_directory:
         ca_file = ""
@@ -42,8 +42,14 @@ def run(flags: Flags) -> int:
             Path(ca_file).write_text(authority)
         servers = ServerPool(flags, ca_file)
         credential = functools.partial(read_file, flags["bearer-token-file"])
-        login = PodLogin(servers, pod, flags["auth-method"], credential, flags["service"], flags["number"])
+        login = PodLogin(
+            servers, pod, flags["auth-method"], credential, flags["service"], flags["number"], bool(flags["grpc-dir"])
+        )
         proxy = _wait_for_registration(login)
+    if flags["grpc-dir"]:
+        from agent.cli.commands.kubernetes.pod_program import serve_program
+
+        return serve_program(flags, pod, proxy, servers.names, authority, login.token, READY_PORT)
     settings = proxy["Proxy"].get("Config") or {}
     if flags["metrics-port"]:
         settings.setdefault("envoy_prometheus_bind_addr", f"0.0.0.0:{flags['metrics-port']}")

@@ -267,6 +267,7 @@ token, and stores them in a Secret.
                 names="file",
             ),
             F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
+            F("grpc-dir", "Run no Envoy, but serve a gRPC program from this directory.", names="file"),
             F("metrics-path", "Path for Prometheus.", default="/metrics"),
             F("metrics-port", "Port for Prometheus, unless the proxy's configuration has one; 0: none.", "count", 0),
             _NUMBER,

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.proxies import module_downloads
-from agent.proxies.module_downloads import ModuleDownloads
+from agent.proxies.plugins import module_downloads
+from agent.proxies.plugins.module_downloads import ModuleDownloads
 from http_client.client import send
 from http_client.request import Request
 from mesh.identity.agent_ca import CertificateSpec

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from agent.proxies import module_store
-from agent.proxies.module_store import ModuleStore
+from agent.proxies.plugins import module_store
+from agent.proxies.plugins.module_store import ModuleStore
 from mesh.snapshot.dependencies import ModuleState, PluginModule
 from mesh.wasm.errors import PullError
 from mesh.wasm.references import Module

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from agent.proxies.module_downloads import ModuleDownloads
+from agent.proxies.plugins.module_downloads import ModuleDownloads
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.change_counter import ChangeCounter
 from eventloop.tasks import Tasks

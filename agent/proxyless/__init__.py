@@ -1,0 +1,1 @@
+"""Configures gRPC programs without a proxy; loaded when the first one connects. See `mesh.proxyless`."""

@@ -1,0 +1,127 @@
+"""Links a gRPC program with its agent: follows its credentials, and relays its xDS with the token."""
+
+import asyncio
+import json
+import ssl
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from connect_proxy.proxyless.directory import ProgramDirectory
+from eventloop.backoff import Backoff
+from mesh.proxyless.bootstrap import MAX_STREAMS, ProgramCredentials, Subject
+from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
+from rpc.grpc.client import ClientCall, start_call
+from rpc.grpc.deferred_handler import DeferredHandler
+from rpc.grpc.relay import RelayedCall
+from rpc.grpc.server import Call, GrpcServer
+from rpc.grpc.status import CallError, Code
+
+AGENT_TIMEOUT = 15
+"""Seconds after which a silent host counts as dead."""
+
+
+class AgentAccess(NamedTuple):
+    """The gRPC ports (`host:port`) of the agent, or of a Pod's servers, and the token for them."""
+
+    addresses: Sequence[str]
+    tls: ssl.SSLContext | None
+    server_name: str
+    token: str
+
+
+def say(text: str) -> None:
+    """Write a message to the standard error, which the program shares."""
+    print(f"lictor: {text if text.isprintable() else ascii(text)}", file=sys.stderr, flush=True)
+
+
+class ProgramLink:
+    """`is_ready` is set once the program can start."""
+
+    def __init__(self, access: AgentAccess, subject: Subject, directory: ProgramDirectory) -> None:
+        self._access, self._subject, self._directory = access, subject, directory
+        self._failures = self._streams = 0
+        self._is_connected = asyncio.Event()
+        self.is_ready = asyncio.Event()
+        self._problems: Sequence[str] = ()
+        self._server = GrpcServer({DISCOVERY_METHOD: partial(DeferredHandler, self._relay)})
+
+    async def run(self) -> None:
+        """Serve until cancelled. Raises CallError or OSError if the program cannot start.
+
+        In a Pod it also ends when the token is gone, so that its container restarts and logs in again.
+        """
+        socket = self._directory.socket
+        listener = await asyncio.get_running_loop().create_unix_server(self._server.make_protocol, str(socket))
+        try:
+            socket.chmod(0o666)
+            await self._stay_connected()
+        finally:
+            listener.close()
+            self._server.close()
+
+    async def _stay_connected(self) -> None:
+        backoff = Backoff(0.1, 5.0 if self._subject.pod else 1.0, (0.5, 1.0))
+        while True:
+            try:
+                await self._follow_credentials()
+            except (CallError, OSError, msgspec.DecodeError) as error:
+                code = error.code if isinstance(error, CallError) else Code.INTERNAL
+                is_logged_out = code == Code.UNAUTHENTICATED and self._subject.pod
+                if is_logged_out or (code != Code.UNAVAILABLE and not self.is_ready.is_set()):
+                    raise
+                effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
+                self._show([f"no updates from the agent, {effect}: {error}"])
+            if self._is_connected.is_set():
+                backoff.reset()
+            self._is_connected.clear()
+            self._failures += 1
+            await asyncio.sleep(backoff.next_delay())
+
+    async def _follow_credentials(self) -> None:
+        call = await self._start_call(CREDENTIALS_METHOD)
+        notice = asyncio.get_running_loop().call_later(10, say, "waiting for a certificate; the agent's log says why")
+        try:
+            while True:
+                credentials = msgspec.json.decode(await call.receive(), type=ProgramCredentials)
+                notice.cancel()
+                if self._problems and not self._is_connected.is_set():
+                    say("connected to the agent")
+                self._directory.write(self._subject, credentials)
+                self._show(credentials.problems)
+                self.is_ready.set()
+                self._is_connected.set()
+        finally:
+            notice.cancel()
+            call.close()
+
+    def _show(self, problems: Sequence[str]) -> None:
+        for problem in problems:
+            if problem not in self._problems:
+                say(problem)
+        self._problems = problems
+
+    async def _start_call(self, method: str) -> ClientCall:
+        addresses, tls, server_name, token = self._access
+        metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token}
+        call = await start_call(addresses[self._failures % len(addresses)], tls, server_name, method, metadata=metadata)
+        call.keep_alive(AGENT_TIMEOUT)
+        return call
+
+    async def _relay(self, call: Call) -> RelayedCall:
+        """Hold a stream while the agent is away: after failed ones, gRPC would pause for up to two minutes."""
+        if self._streams >= MAX_STREAMS:
+            raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
+        self._streams += 1
+        try:
+            await self._is_connected.wait()
+            return RelayedCall(call, await self._start_call(DISCOVERY_METHOD), self._on_stream_close)
+        except BaseException:
+            self._streams -= 1
+            raise
+
+    def _on_stream_close(self, error: CallError | None) -> None:
+        self._streams -= 1

@@ -1,0 +1,105 @@
+"""The state-of-the-world variant of xDS, as gRPC speaks it. Sans-IO.
+
+Each request names all resources of a type that the client wants. A response of listeners or clusters has all of them.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from envoy.service.discovery.v3 import discovery_pb2
+
+from mesh.envoy.messages import Message
+from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES
+from mesh.proxyless.resources import ListenerResources, ResourceKey, encode
+
+MAX_REASON = 1000
+
+
+@dataclass(slots=True)
+class _Interest:
+    """What a client wants of one type, and what it has got."""
+
+    names: tuple[str, ...] = ()
+    cached: frozenset[str] | None = None
+    """The names that it may have from an earlier stream; None before its first request."""
+    sent: dict[str, bytes] = field(default_factory=dict)
+    versions: dict[str, str] = field(default_factory=dict)
+    """By name, the response that has last carried it."""
+    rejected: dict[str, tuple[bytes, str]] = field(default_factory=dict)
+    """By name: a resource, and the reason."""
+
+
+class WorldStream:
+    """One stream of a gRPC client."""
+
+    def __init__(self) -> None:
+        self._interests = {kind: _Interest() for kind in (LISTENER, ROUTES, CLUSTER, ENDPOINTS)}
+        self._version = 0
+
+    @property
+    def listeners(self) -> tuple[str, ...]:
+        """The names of the listeners that the client wants."""
+        return self._interests[LISTENER].names
+
+    @property
+    def rejections(self) -> dict[ResourceKey, str]:
+        """The client's reasons for the current resources that were in a response that it has rejected."""
+        return {(kind, name): x[1] for kind, item in self._interests.items() for name, x in item.rejected.items()}
+
+    def receive(self, request: Message) -> None:
+        """Handle a `DiscoveryRequest`; those for other types get no response."""
+        if (interest := self._interests.get(request.type_url)) is None:
+            return
+        interest.names = tuple(dict.fromkeys(request.resource_names))
+        if interest.cached is None:
+            interest.cached = frozenset(interest.names if request.version_info else ())
+        for name in interest.sent.keys() - interest.names:
+            del interest.sent[name], interest.versions[name]
+            interest.rejected.pop(name, None)
+        if request.HasField("error_detail"):
+            reason = " ".join(request.error_detail.message[:MAX_REASON].split()) or "no reason"
+            for name, version in interest.versions.items():
+                if version == request.response_nonce:
+                    interest.rejected.setdefault(name, (interest.sent[name], reason))
+
+    def responses(self, listeners: Mapping[str, ListenerResources | None]) -> Iterator[bytes]:
+        """Yield the `DiscoveryResponse`s that are due, given the resources of each listener, or None before those."""
+        resources: dict[ResourceKey, bytes] = {}
+        fallbacks: dict[ResourceKey, bytes] = {}
+        for item in filter(None, listeners.values()):
+            resources.update(item.resources)
+            fallbacks.update(item.fallbacks)
+        cached = self._interests[LISTENER].cached or ()
+        is_starting = any(item is None and name in cached for name, item in listeners.items())
+        for kind, interest in self._interests.items():
+            if is_starting and kind in (LISTENER, CLUSTER):
+                continue  # The client would take the missing ones for deleted.
+            changed = {}
+            for name in interest.names:
+                wanted = _choose(interest, name, resources.get((kind, name)), fallbacks.get((kind, name)))
+                if wanted is not None and wanted != interest.sent.get(name):
+                    changed[name] = interest.sent[name] = wanted
+            if kind not in (LISTENER, CLUSTER):  # One by one, so that a rejection or a size concerns no other.
+                yield from (self._respond(kind, {name: wanted}) for name, wanted in changed.items())
+            elif changed:
+                interest.rejected.clear()
+                yield self._respond(kind, interest.sent)
+
+    def _respond(self, kind: str, resources: Mapping[str, bytes]) -> bytes:
+        self._version += 1
+        version = str(self._version)
+        self._interests[kind].versions.update(dict.fromkeys(resources, version))
+        packed = [{"type_url": kind, "value": value} for value in resources.values()]
+        return encode(
+            discovery_pb2.DiscoveryResponse(type_url=kind, version_info=version, nonce=version, resources=packed)
+        )
+
+
+def _choose(interest: _Interest, name: str, resource: bytes | None, fallback: bytes | None) -> bytes | None:
+    """Return what a client is to have; None leaves it what it has, which calls in progress may still need."""
+    if resource is None:
+        return None if name in interest.sent or name in (interest.cached or ()) else fallback
+    if name in interest.rejected and interest.rejected[name][0] == resource:
+        return fallback  # It would keep its earlier rules.
+    interest.rejected.pop(name, None)
+    return resource

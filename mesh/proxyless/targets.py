@@ -1,0 +1,44 @@
+"""Translates the snapshot of a target that a program dials."""
+
+from collections.abc import Collection, Sequence
+
+from envoy.config.listener.v3 import listener_pb2
+from envoy.extensions.filters.http.fault.v3 import fault_pb2
+
+from mesh.envoy.http.route_filters import FAULT
+from mesh.envoy.messages import named_config, pack
+from mesh.envoy.resource import LISTENER
+from mesh.proxyless.clusters import GrpcClusters
+from mesh.proxyless.resources import ListenerResources, connection_manager, encode
+from mesh.proxyless.routes import translate_route
+from mesh.requests import Route
+from mesh.snapshot.parts import Snapshot, TcpProxy
+
+
+def translate_target(name: str, peers: Collection[str], snapshot: Snapshot) -> ListenerResources:
+    """Return the resources for a target; the program has the roots of the `peers`."""
+    proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
+    if not proxies:
+        return close_target(name, *snapshot.problems)
+    routes = (Route(proxies[0].clusters),) if isinstance(proxies[0], TcpProxy) else snapshot.routes[0].hosts[0].routes
+    return _translate(name, routes, GrpcClusters(snapshot.clusters, snapshot.endpoints, peers), snapshot.problems)
+
+
+def close_target(name: str, *problems: str) -> ListenerResources:
+    """Return the resources with which calls fail at once; without any, gRPC would wait 15 seconds."""
+    return _translate(name, (Route(()),), GrpcClusters((), {}, ()), problems)
+
+
+def _translate(
+    name: str, routes: Sequence[Route], clusters: GrpcClusters, problems: Sequence[str]
+) -> ListenerResources:
+    problems = list(problems)
+    messages = [message for route in routes for message in translate_route(route, clusters, problems.append)]
+    has_faults = any("typed_per_filter_config" in message for message in messages)
+    manager = connection_manager(
+        *([named_config(FAULT, fault_pb2.HTTPFault())] if has_faults else ()),
+        route_config={"name": name, "virtual_hosts": [{"name": name, "domains": ["*"], "routes": messages}]},
+    )
+    listener = listener_pb2.Listener(name=name, api_listener={"api_listener": pack(manager)})
+    resources = {(LISTENER, name): encode(listener), **clusters.resources}
+    return ListenerResources(resources, clusters.fallbacks, tuple(dict.fromkeys((*problems, *clusters.problems))))
