@@ -11,7 +11,7 @@ from mesh.naming import PREPARED_QUERY
 from mesh.proxyless.bootstrap import SERVER_PREFIX
 from mesh.proxyless.compose import DialedTarget, compose_server, compose_target
 from mesh.proxyless.resources import ListenerResources
-from mesh.proxyless.servers import close_server, translate_server
+from mesh.proxyless.servers import GrpcServerAddress, close_server, translate_server
 from mesh.proxyless.targets import close_target, translate_target
 from mesh.services.native import CALLS_FAIL, DENIES_ALL
 from mesh.snapshot.parts import Snapshot
@@ -19,6 +19,14 @@ from model.namespaces import is_valid_name
 from model.structs.catalog import Upstream
 
 _FORMS = "dial NAME, NAME.service.consul or NAME.NAMESPACE.svc.cluster.local, each with or without :PORT"
+
+
+class ListenerKey(NamedTuple):
+    """The name of a listener; and of the process that wants it, the peers in its bootstrap file and its library."""
+
+    name: str
+    peers: frozenset[str] = frozenset()
+    library: str = ""
 
 
 class ListenerPlan(NamedTuple):
@@ -31,15 +39,16 @@ class ListenerPlan(NamedTuple):
     """That of a server."""
 
 
-def plan_listener(name: str, domains: Collection[str], peers: Collection[str]) -> ListenerPlan:
-    """`domains` are those of the agent's DNS, `peers` those of the bootstrap file. Raises ValueError."""
+def plan_listener(key: ListenerKey, domains: Collection[str]) -> ListenerPlan:
+    """`domains` are those of the agent's DNS. Raises ValueError."""
+    name, peers, library = key
     if name.startswith(SERVER_PREFIX):
         host, port = _split_port(unquote(name.removeprefix(SERVER_PREFIX)))
-        address = name, host.strip("[]"), port
+        address = GrpcServerAddress(name, host.strip("[]"), port, library)
         return ListenerPlan(
             partial(compose_server, port),
-            partial(translate_server, *address),
-            lambda reason: close_server(*address, DENIES_ALL + reason),
+            partial(translate_server, address),
+            lambda reason: close_server(address, DENIES_ALL + reason),
             port,
         )
     return ListenerPlan(

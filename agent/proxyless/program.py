@@ -4,15 +4,14 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from agent.proxies.snapshot_handle import Compose, StandIn
 from agent.proxies.snapshots import ProxySnapshots
-from agent.proxyless.listeners import ListenerPlan, plan_listener
+from agent.proxyless.listeners import ListenerKey, ListenerPlan, plan_listener
 from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
-from mesh.envoy.resource import ROUTES
 from mesh.proxyless.bootstrap import SERVER_PREFIX
 from mesh.proxyless.resources import ListenerResources, ResourceKey
 from mesh.proxyless.targets import close_target
@@ -42,13 +41,6 @@ class ProgramStream(Protocol):
         """End the stream."""
 
 
-class ListenerKey(NamedTuple):
-    """The name of a listener, and the peers in the bootstrap file of the process that wants it."""
-
-    name: str
-    peers: frozenset[str]
-
-
 class WatchedListener:
     """A listener that some streams want; it has no `resources` before its first snapshot."""
 
@@ -69,7 +61,7 @@ class WatchedListener:
             return []
         problems = [
             f"{DENIES_ALL}gRPC rejects the rules: {reason}"
-            if key[0] == ROUTES
+            if self.is_server
             else f"gRPC rejects a {key[0].rpartition('.')[2]}: {reason}"
             for stream in self.streams
             for key, reason in stream.rejections.items()
@@ -154,7 +146,7 @@ class GrpcProgram:
     async def _follow_listener(self, key: ListenerKey, listener: WatchedListener) -> None:
         await checkpoint()
         try:
-            plan = plan_listener(key.name, self._domains, key.peers)
+            plan = plan_listener(key, self._domains)
         except ValueError as error:
             self._publish(listener, close_target(key.name, f"{CALLS_FAIL}{error}"))
             return

@@ -10,7 +10,8 @@ from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf.message import DecodeError
 
 from agent.proxies.xds_server import refusal_code
-from agent.proxyless.program import GrpcProgram, ListenerKey, WatchedListener
+from agent.proxyless.listeners import ListenerKey
+from agent.proxyless.program import GrpcProgram, WatchedListener
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from mesh.identity.certificates import to_pkcs8
@@ -78,7 +79,7 @@ class DiscoveryStream(_ProgramHandler):
     def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None]) -> None:
         super().__init__(program, call, on_close)
         self._world = WorldStream()
-        self._peers: frozenset[str] | None = None
+        self._process: ListenerKey | None = None
         self._watched: dict[ListenerKey, WatchedListener] = {}
 
     def on_message(self, message: bytes) -> None:
@@ -91,13 +92,14 @@ class DiscoveryStream(_ProgramHandler):
             raise CallError(Code.INVALID_ARGUMENT, "not a DiscoveryRequest") from None
         if len(names := request.resource_names) > MAX_NAMES or any(len(name) > MAX_NAME for name in names):
             raise CallError(Code.RESOURCE_EXHAUSTED, f"resource_names: at most {MAX_NAMES}, of {MAX_NAME} characters")
-        if self._peers is None:
-            self._peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
+        if self._process is None:
+            peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
+            self._process = ListenerKey("", peers, request.node.user_agent_name)
         self._world.receive(request)
         self.wake()
 
     async def _send_changes(self) -> None:
-        keys = [ListenerKey(name, self._peers or frozenset()) for name in self._world.listeners]
+        keys = [self._process._replace(name=name) for name in self._world.listeners] if self._process else []
         for key in self._watched.keys() - keys:
             del self._watched[key]
             self._program.unwatch(key, self)

@@ -43,7 +43,7 @@ class WorldStream:
 
     @property
     def rejections(self) -> dict[ResourceKey, str]:
-        """The client's reasons for the current resources that were in a response that it has rejected."""
+        """The client's reasons for the current resources that it has rejected."""
         return {(kind, name): x[1] for kind, item in self._interests.items() for name, x in item.rejected.items()}
 
     def receive(self, request: Message) -> None:
@@ -57,10 +57,12 @@ class WorldStream:
             del interest.sent[name], interest.versions[name]
             interest.rejected.pop(name, None)
         if request.HasField("error_detail"):
-            reason = " ".join(request.error_detail.message[:MAX_REASON].split()) or "no reason"
-            for name, version in interest.versions.items():
-                if version == request.response_nonce:
-                    interest.rejected.setdefault(name, (interest.sent[name], reason))
+            text = request.error_detail.message
+            reason = " ".join(text[:MAX_REASON].split()) or "no reason"
+            names = [name for name, version in interest.versions.items() if version == request.response_nonce]
+            named = [name for name in names if name in text] if len(text) <= 10 * MAX_REASON else []
+            for name in named or names:
+                interest.rejected.setdefault(name, (interest.sent[name], reason))
 
     def responses(self, listeners: Mapping[str, ListenerResources | None]) -> Iterator[bytes]:
         """Yield the `DiscoveryResponse`s that are due, given the resources of each listener, or None before those."""
@@ -82,7 +84,8 @@ class WorldStream:
             if kind not in (LISTENER, CLUSTER):  # One by one, so that a rejection or a size concerns no other.
                 yield from (self._respond(kind, {name: wanted}) for name, wanted in changed.items())
             elif changed:
-                interest.rejected.clear()
+                # The client judges them all again, except those that a fallback replaces.
+                interest.rejected = {name: x for name, x in interest.rejected.items() if x[0] != interest.sent[name]}
                 yield self._respond(kind, interest.sent)
 
     def _respond(self, kind: str, resources: Mapping[str, bytes]) -> bytes:

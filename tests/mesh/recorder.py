@@ -284,7 +284,7 @@ def _without_origin(fields):
     return fields | ({"Meta": meta} if meta else {})
 
 
-async def _apply_file(documents, workloads, has_consul=False):
+async def apply_file(documents, workloads, has_consul=False):
     """The problems of a file, and its entries."""
     mesh = Mesh(workloads, in_pods=False)
     await mesh.register({item.namespace for item in workloads})
@@ -309,9 +309,9 @@ async def record(text: str) -> str:
     """The golden text for the YAML of a case."""
     documents = json.loads(json.dumps([item for item in yaml.safe_load_all(text) if item], default=str))
     workloads = find_workloads(documents)
-    outcomes = {"as a file": await _apply_file(documents, workloads)}
+    outcomes = {"as a file": await apply_file(documents, workloads)}
     if any((str(item.get("apiVersion")).partition("/")[0], item.get("kind")) in SECURITY_KINDS for item in documents):
-        outcomes["beside Consul"] = await _apply_file(documents, workloads, has_consul=True)
+        outcomes["beside Consul"] = await apply_file(documents, workloads, has_consul=True)
     if any("apiVersion" in item for item in documents):
         outcomes["in Kubernetes"] = _apply_to_cluster(documents, workloads)
     result = {}

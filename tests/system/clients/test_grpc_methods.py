@@ -19,6 +19,7 @@ import agent.agent
 from agent.config.load import load_config
 from agent.config.version import PACKAGES
 from agent.host.data_dir import DataDir
+from connect_proxy.proxyless.link import ProgramLink
 from kubernetes_controller.nodes.relay import XdsRelay
 from rpc.grpc.server import GrpcServer
 from tests.support.process import Agent, denying, free_ports
@@ -37,6 +38,9 @@ _BY_FIELD_NUMBERS = "server/endpoints/grpc/test_subscribe.py"
 ELSEWHERE = {
     # gRPC's own client with the messages of xds-protos; real Envoys in the rest of tests/system/mesh.
     f"{_ADS}/DeltaAggregatedResources": "agent/proxies/test_xds_server.py",
+    # gRPC's four libraries, with `lictor connect grpc`.
+    f"{_ADS}/StreamAggregatedResources": "system/mesh/proxyless/test_libraries.py",
+    "/lictor.mesh.Programs/WatchCredentials": "system/mesh/proxyless/test_libraries.py",
     # Real Envoys; lictor's own method carries the messages of one.
     "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs": "system/mesh/live/test_tap.py",
     "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export": "system/mesh/live/test_traffic_stats.py",
@@ -113,6 +117,7 @@ async def test_every_served_method_has_a_test(monkeypatch: pytest.MonkeyPatch) -
     config, _ = load_config(["-dev"])
     agent.agent.Agent(config, DataDir(config))  # Neither is started, so neither opens a port.
     XdsRelay([], None, "")
+    ProgramLink(None, None, None)
     assert len(tables) == places, "a gRPC server is not created here"
     assert {method for table in tables for method in table} == CALLED_HERE | ELSEWHERE.keys()
     assert [file for file in ELSEWHERE.values() if not (ROOT / "tests" / file).is_file()] == []

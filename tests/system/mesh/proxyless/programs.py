@@ -94,7 +94,7 @@ class Programs(ExitStack):
 
     def __init__(self, agent):
         super().__init__()
-        self.agent, self.ports = agent, {}
+        self.agent, self.ports, self.started = agent, {}, {}
 
     def native(self, name, command=PYTHON, service="", arguments=(), **fields):
         """Register and run the instance `name` without a proxy."""
@@ -106,20 +106,20 @@ class Programs(ExitStack):
         words = *command, name, f"{definition['Address']}:{port}", *arguments
         return self.start(name, *self.agent.command("connect", "grpc", *flags, "--", *words))
 
-    def proxied(self, name, proxy, upstreams):
+    def proxied(self, name, proxy, upstreams, service="", command=PYTHON):
         """Register and run an instance behind the proxy of a command; `upstreams` are local ports by service."""
         port, public, admin = free_ports(3)
-        listed = [{"DestinationName": service, "LocalBindPort": number} for service, number in upstreams.items()]
+        listed = [{"DestinationName": called, "LocalBindPort": number} for called, number in upstreams.items()]
         sidecar = {"Port": public, "Proxy": {"Upstreams": listed}, "Checks": [{"AliasService": name}]}
-        definition = {"Name": name, "Port": port, "Connect": {"SidecarService": sidecar}}
+        definition = {"ID": name, "Name": service or name, "Port": port, "Connect": {"SidecarService": sidecar}}
         self.agent.json("PUT", "/v1/agent/service/register", definition)
         envoy = f"-admin-bind=127.0.0.1:{admin}", "--", "--concurrency", "1", "--disable-hot-restart"
         flags = envoy if proxy == "envoy" else ("-drain=0", "-log-level=error")
         self.start(f"{name}-proxy", *self.agent.command("connect", proxy, f"-sidecar-for={name}", *flags))
-        return self.start(name, (*PYTHON, name, f"127.0.0.1:{port}"), None)
+        return self.start(name, (*command, name, f"127.0.0.1:{port}"), None)
 
     def start(self, name, command, env):
-        program = Program(command, env, self.agent.folder / f"{name}.log")
+        program = self.started[name] = Program(command, env, self.agent.folder / f"{name}.log")
         self.callback(program.stop)
         return program
 

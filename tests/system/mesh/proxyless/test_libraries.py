@@ -12,16 +12,11 @@ import pytest
 from tests.support.process import free_ports
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
-from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs, prepare
+from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs
 
 pytestmark = pytest.mark.timeout(1500)
 each_library = pytest.mark.parametrize("library", LIBRARIES)
 SUBSETS = {name: {"Filter": f'Service.ID == "{name}"'} for name in ("v1", "v2")}
-
-
-@pytest.fixture(scope="module")
-def commands(tmp_path_factory):
-    return {library: prepare(library, tmp_path_factory.mktemp(library)) for library in LIBRARIES}
 
 
 @pytest.fixture(scope="module")

@@ -4,15 +4,18 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"log"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	xdscreds "google.golang.org/grpc/credentials/xds"
 	"google.golang.org/grpc/metadata"
@@ -31,26 +34,58 @@ func must[T any](value T, err error) T {
 
 func serve(name, address string) {
 	creds := must(xdscreds.NewServerCredentials(xdscreds.ServerOptions{FallbackCreds: insecure.NewCredentials()}))
-	server := must(xds.NewGRPCServer(grpc.Creds(creds), grpc.UnknownServiceHandler(
+	handler := grpc.UnknownServiceHandler(
 		func(_ any, stream grpc.ServerStream) error {
 			if err := stream.RecvMsg(&emptypb.Empty{}); err != nil {
 				return err
 			}
 			return stream.SendMsg(wrapperspb.String(name))
-		})))
-	log.Fatal(server.Serve(must(net.Listen("tcp", address))))
+		})
+	listener := must(net.Listen("tcp", address))
+	if os.Getenv("GRPC_XDS_BOOTSTRAP") == "" {
+		log.Fatal(grpc.NewServer(grpc.Creds(ownCredentials()), handler).Serve(listener))
+	}
+	log.Fatal(must(xds.NewGRPCServer(grpc.Creds(creds), handler)).Serve(listener))
+}
+
+// For the benchmark: mutual TLS with the files in the directory DIRECT_TLS, or else plain text.
+func ownCredentials() credentials.TransportCredentials {
+	directory := os.Getenv("DIRECT_TLS")
+	if directory == "" {
+		return insecure.NewCredentials()
+	}
+	pair := must(tls.LoadX509KeyPair(directory+"/certificate.pem", directory+"/key.pem"))
+	return credentials.NewTLS(&tls.Config{
+		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, InsecureSkipVerify: true,
+	})
+}
+
+// For the benchmark: the median nanoseconds of 1,000 calls, one at a time.
+func measure(channel *grpc.ClientConn) int64 {
+	times := make([]int64, 1000)
+	for index := range times {
+		start := time.Now()
+		must(0, channel.Invoke(context.Background(), "/test.Echo/Name", &emptypb.Empty{}, &wrapperspb.StringValue{}))
+		times[index] = time.Since(start).Nanoseconds()
+	}
+	slices.Sort(times)
+	return times[len(times)/2]
 }
 
 func main() {
 	if len(os.Args) > 1 {
 		go serve(os.Args[1], os.Args[2])
 	}
-	creds := must(xdscreds.NewClientCredentials(xdscreds.ClientOptions{FallbackCreds: insecure.NewCredentials()}))
+	creds := must(xdscreds.NewClientCredentials(xdscreds.ClientOptions{FallbackCreds: ownCredentials()}))
 	channels := map[string]*grpc.ClientConn{}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		if channels[words[0]] == nil {
 			channels[words[0]] = must(grpc.NewClient(words[0], grpc.WithTransportCredentials(creds)))
+		}
+		if words[1] == "/measure" {
+			fmt.Println(0, measure(channels[words[0]]))
+			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		var reply wrapperspb.StringValue
