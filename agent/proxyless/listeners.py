@@ -53,7 +53,7 @@ def plan_listener(key: ListenerKey, domains: Collection[str]) -> ListenerPlan:
         )
     return ListenerPlan(
         partial(compose_target, parse_target(name, domains)),
-        partial(translate_target, name, peers),
+        partial(translate_target, name, peers, library),
         lambda reason: close_target(name, CALLS_FAIL + reason),
     )
 

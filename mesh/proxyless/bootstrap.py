@@ -14,6 +14,7 @@ PEERS = "peers"
 """The key in the node's metadata for the peers whose roots the bootstrap file names, between commas."""
 BOOTSTRAP_FILE, SOCKET_FILE, CURRENT = "bootstrap.json", "xds.sock", "current"
 CERTIFICATE_FILE, KEY_FILE = "certificate.pem", "key.pem"
+EXPERIMENTS = "GRPC_EXPERIMENTS"
 MAX_STREAMS = 512
 """Per program. Each process has one for its servers, and one for each target."""
 
@@ -50,12 +51,14 @@ def roots_file(peer: str) -> str:
     return f"{provider_name(peer)}.pem" if peer else "roots.pem"
 
 
-def program_environment(directory: str) -> dict[str, str]:
-    """Return the variables that a program needs."""
+def program_environment(directory: str, experiments: str = "") -> dict[str, str]:
+    """Return the variables that a program needs; `experiments` is its own value of `EXPERIMENTS`."""
     return {
         "GRPC_XDS_BOOTSTRAP": f"{directory}/{BOOTSTRAP_FILE}",
         "GRPC_EXPERIMENTAL_XDS_SNI": "true",  # Mesh gateways, and Pods with several Services, need the server name.
         "GRPC_XDS_EXPERIMENTAL_RBAC": "true",  # Node's servers otherwise reject their listeners.
+        # With it, the servers of grpcio 1.84 and 1.85 crash when a method responds with an error.
+        EXPERIMENTS: f"-xds_server_filter_chain_per_route,{experiments}".rstrip(","),
     }
 
 

@@ -28,6 +28,8 @@ from model.structs.routing import ServiceResolverSubset
 
 _HASHING = ("ring_hash", "maglev")
 _NO_LIMIT = (1 << 31) - 1
+_CLOSED_PORT = Endpoint("127.0.0.1", 0)
+"""Java's library takes an empty list for an error, and would keep calling the last instances."""
 _DEFAULT = Cluster(naming.NO_CLUSTER)
 
 
@@ -35,11 +37,16 @@ class GrpcClusters:
     """Collects the resources of the clusters that routes lead to."""
 
     def __init__(
-        self, clusters: Iterable[Cluster], endpoints: Mapping[str, tuple[Endpoint, ...]], peers: Collection[str]
+        self,
+        clusters: Iterable[Cluster],
+        endpoints: Mapping[str, tuple[Endpoint, ...]],
+        peers: Collection[str],
+        library: str = "",
     ) -> None:
         self._clusters = {cluster.name: _apply_extensions(cluster) for cluster in (*clusters, _DEFAULT)}
         self._endpoints = {**endpoints, naming.NO_CLUSTER: ()}
         self._peers = peers
+        self._no_endpoints = (_CLOSED_PORT,) if "Java" in library else ()
         self._names: dict[str, str] = {}
         self.resources: dict[ResourceKey, bytes] = {}
         self.fallbacks: dict[ResourceKey, bytes] = {}
@@ -80,7 +87,9 @@ class GrpcClusters:
             assignment = {"cluster_name": name, "endpoints": [{"lb_endpoints": [_member(endpoints[0], 1)]}]}
             return self._store(cluster, type="LOGICAL_DNS", load_assignment=assignment)
         resources = self.fallbacks if known is None else self.resources
-        resources[ENDPOINTS, name] = _assignment(name, endpoints, cluster.balancing.policy in _HASHING)
+        resources[ENDPOINTS, name] = _assignment(
+            name, endpoints or self._no_endpoints, cluster.balancing.policy in _HASHING
+        )
         return self._store(cluster, type="EDS", eds_cluster_config={"eds_config": ADS})
 
     def _find_obstacle(self, cluster: Cluster) -> str:

@@ -15,13 +15,15 @@ from mesh.requests import Route
 from mesh.snapshot.parts import Snapshot, TcpProxy
 
 
-def translate_target(name: str, peers: Collection[str], snapshot: Snapshot) -> ListenerResources:
+def translate_target(name: str, peers: Collection[str], library: str, snapshot: Snapshot) -> ListenerResources:
     """Return the resources for a target; the program has the roots of the `peers`."""
     proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
     if not proxies:
         return close_target(name, *snapshot.problems)
     routes = (Route(proxies[0].clusters),) if isinstance(proxies[0], TcpProxy) else snapshot.routes[0].hosts[0].routes
-    return _translate(name, routes, GrpcClusters(snapshot.clusters, snapshot.endpoints, peers), snapshot.problems)
+    return _translate(
+        name, routes, GrpcClusters(snapshot.clusters, snapshot.endpoints, peers, library), snapshot.problems
+    )
 
 
 def close_target(name: str, *problems: str) -> ListenerResources:

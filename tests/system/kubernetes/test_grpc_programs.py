@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from pathlib import Path
 
 import pytest
 
@@ -54,6 +55,7 @@ def test_pods_without_proxies_call_and_are_called_as_policies_allow(tmp_path):
 
     images = {"lictor": [LICTOR], "app": ["bash", "-c", f'exec {PROGRAM} "$0" 0.0.0.0:9000 <> <(:)']}
     with ControlPlane(tmp_path, images) as kubernetes:
+        kubernetes.apply((Path(__file__).parent / "workloads/definitions.yaml").read_text())
         kubernetes.apply(manifests("-image=lictor", "-servers=1", "-controllers=1", "-replace=istio"))
         rolled_out(kubernetes, "deployment", "lictor-controller", "lictor")
         for namespace in ("shop", "front"):

@@ -92,6 +92,7 @@ def test_calls_fail_over_to_another_identity_and_return(mesh, programs, library)
     client = programs[library]
     mesh.write("service-resolver", "api", Subsets=SUBSETS, DefaultSubset="v1", Failover={"*": {"Service": "go"}})
     client.expect("v1", "api")
+    mesh.callback(mesh.agent.request, "PUT", "/v1/agent/service/maintenance/v1?enable=false")
     for is_down, expected in (("true", "go"), ("false", "v1")):
         mesh.agent.json("PUT", f"/v1/agent/service/maintenance/v1?enable={is_down}")
         client.expect(expected, "api")
