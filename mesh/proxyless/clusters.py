@@ -1,6 +1,7 @@
 """Translates the clusters of a target, and their endpoints."""
 
 import functools
+import hashlib
 import ipaddress
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -70,16 +71,20 @@ class GrpcClusters:
         local = [item.tls for item in members if item.tls is not None and item.tls.mesh and not item.tls.peer]
         identities = tuple(identity for tls in local for identity in tls.identities)
         tls = ClientTls(local[0].server_name if local else "", identities or (naming.NO_CLUSTER,))
-        config = aggregate_pb2.ClusterConfig(clusters=list(dict.fromkeys(map(self.add, cluster.failover))))
+        # Each has members of its own: grpcio omits one that another aggregate has, too.
+        variant = hashlib.sha256(cluster.name.encode()).hexdigest()[:12]
+        names = dict.fromkeys(self._add_instances(member, variant) for member in members)
+        config = aggregate_pb2.ClusterConfig(clusters=list(names))
         aggregate = replace(members[0], name=naming.cluster_variant(cluster.name, "aggregate"), tls=tls)
         return self._store(aggregate, cluster_type=named_config("envoy.clusters.aggregate", config))
 
-    def _add_instances(self, cluster: Cluster) -> str:
+    def _add_instances(self, cluster: Cluster, variant: str = "") -> str:
         if obstacle := self._find_obstacle(cluster):
             self.problems.append(f"{cluster.service} gets no calls: {obstacle}")
             return self.add(naming.NO_CLUSTER)
         self.problems += (f"{setting} of {cluster.service} has no effect" for setting in _list_ignored(cluster))
         known = self._endpoints.get(cluster.name) if cluster.discovery == "endpoints" else cluster.endpoints
+        cluster = replace(cluster, name=naming.cluster_variant(cluster.name, variant))
         if known and cluster.has_unproxied and all(item.is_unproxied for item in known):
             cluster = replace(cluster, name=naming.outside_cluster(cluster.name), tls=None)
         endpoints, name = self._select_endpoints(cluster, known or ()), cluster.name

@@ -114,3 +114,10 @@ async def test_the_built_in_proxy_selects_h2_only_for_services_that_speak_it(pro
     world.reads_http = False
     snapshot = await world.compose(await world.sidecar("db", Config={"protocol": protocol}))
     assert snapshot.listeners[0].chains[0].tls.alpn == alpn
+
+
+async def test_two_failovers_share_no_cluster(world):
+    for name in ("api", "next"):
+        await world.write(Kind="service-resolver", Name=name, Failover={"*": {"Service": "spare"}})
+    await world.write(Kind="service-splitter", Name="api", Splits=[{"Weight": 50}, {"Weight": 50, "Service": "next"}])
+    assert sum(kind == CLUSTER and "spare" in name for kind, name in (await dial(world, "api")).resources) == 2

@@ -160,7 +160,7 @@ def no_failed_call(programs):
         while not is_done.wait(0.05):
             for name in LIBRARIES:
                 if programs[source].call(f"{name}:{number[0]}") != name:
-                    failures[source, name, programs[source].error] += 1
+                    failures[f"{time.strftime('%X')} {source} to {name}: {programs[source].error}"] += 1
 
     def renew_channels():
         number[0] += 1
@@ -178,7 +178,7 @@ def no_failed_call(programs):
         is_done.set()
         for thread in threads:
             thread.join()
-    assert not failures
+    assert not failures, "\n".join(failures)
 
 
 def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, programs):

@@ -47,7 +47,10 @@ def judge(caller, target, path, world):
     def list_answers():
         return {STATUSES.get(name, name) for name in caller.count(12, target, f"{path}x/Name")}
 
-    until(lambda: list_answers() == world.answers(path), logs=lambda: f"{caller.log} {path} {list_answers()} {world}")
+    until(
+        lambda: list_answers() == world.answers(path),
+        logs=lambda: f"{caller.log} {path} {list_answers()} {caller.error}\n{world}",
+    )
 
 
 @pytest.mark.timeout(1500 + 10 * SEQUENCES)
