@@ -250,6 +250,12 @@ def service_pattern(trust_domain: str, names: str, namespaces: str = DEFAULT_NAM
     return f"spiffe://{re.escape(trust_domain)}/ns/{namespaces}/dc/{ANY_SEGMENT}/svc/{names}"
 
 
+def service_affixes(trust_domain: str, name: str | None, namespace: str | None) -> tuple[str, str]:
+    """Return what the SPIFFE IDs of some services begin and end with; None stands for any."""
+    place = "" if namespace is None else f"{quote_name(namespace)}/dc/"
+    return f"spiffe://{trust_domain}/ns/{place}", "" if name is None else f"/svc/{quote_name(name)}"
+
+
 def namesake_pattern(service: str) -> str:
     """Return a regular expression for the services with this name in any trust domain, namespace and datacenter."""
     return f"spiffe://{ANY_SEGMENT}/ns/{ANY_SEGMENT}/dc/{ANY_SEGMENT}/svc/{name_pattern(service)}"

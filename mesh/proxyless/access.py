@@ -5,13 +5,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mesh import naming
 from mesh.envoy.policies.atoms import match_trust_domain, translate_atom
 from mesh.envoy.policies.formulas import denying_rules
+from mesh.intentions import WILDCARD
 from mesh.policies.authorization import Authorization
 from mesh.policies.conditions import SERVER_NAME
 from mesh.policies.decision import Atom, IsApproved, IsFrom, decide
 from mesh.policies.formulas import UNKNOWN, Formula, Junction, Not, Term, all_of, any_of, negate
 from mesh.proxyless.resources import group_expressions, is_hidden_header, matches_absent
+from model.namespaces import spelled
+from model.structs.catalog import ServiceRef
 
 DENY_ALL: dict[str, Any] = denying_rules([("closed", True)])
 _KNOWN_MATCHERS = ("authenticated", "url_path", "direct_remote_ip", "remote_ip", "destination_ip")
@@ -26,7 +30,9 @@ class Unenforceable(Exception):
 
 def grpc_access_rules(authorizations: Sequence[Authorization]) -> dict[str, Any]:
     """Return the rules for calls that need all of some authorizations. Raises Unenforceable."""
-    denials = [(name, _has_header(name)) for name in _IDENTITY_HEADERS]
+    denials: list[tuple[str, Formula]] = [
+        (name, Term({"header": {"name": name, "present_match": True}})) for name in _IDENTITY_HEADERS
+    ]
     for authorization in dict.fromkeys(authorizations):
         denials += _list_denials(replace(authorization, peers=()))
     try:
@@ -42,11 +48,21 @@ def _list_denials(authorization: Authorization) -> Iterator[tuple[str, Formula]]
     def translate(atom: Atom) -> Formula:
         if isinstance(atom, IsApproved):
             raise Unenforceable(f"the authorization service of the policy {atom.policy.name}")
-        return not (isinstance(atom, IsFrom) and atom.peer) and _adapt(translate_atom(authorization, True, atom))
+        if isinstance(atom, IsFrom):
+            return not atom.peer and (atom.source is None or _is_service(authorization.trust_domain, atom.source))
+        return _adapt(translate_atom(authorization, True, atom))
 
-    # This also closes a server that was given plain credentials.
+    # This also closes a server that was given plain credentials. So other rules can take the domain for granted.
     yield "unauthenticated", negate(match_trust_domain(authorization.trust_domain))
     yield from decide(authorization, True, translate).denials
+
+
+def _is_service(trust_domain: str, source: ServiceRef) -> Formula:
+    """Without an expression, which Node's library never frees. An account's URI has neither of the two parts."""
+    name, namespace = (None if part == WILDCARD else part for part in (source.name, spelled(source.namespace)))
+    prefix, suffix = naming.service_affixes(trust_domain, name, namespace)
+    parts = {"suffix": suffix, "prefix": prefix}
+    return all_of(Term({"authenticated": {"principal_name": {kind: text}}}) for kind, text in parts.items() if text)
 
 
 def _adapt(formula: Formula) -> Formula:

@@ -42,7 +42,7 @@ class ProgramCredentials(msgspec.Struct, frozen=True):
 
 
 def provider_name(peer: str) -> str:
-    """Return the certificate provider with the roots of a peer, or with our own identity and roots."""
+    """Return the certificate provider with our identity, and with the roots of a peer or our own."""
     return f"peer-{hashlib.sha256(peer.encode()).hexdigest()[:16]}" if peer else "default"
 
 

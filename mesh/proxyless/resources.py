@@ -39,8 +39,8 @@ def connection_manager(*filters: dict[str, Any], **routes: Any) -> Message:
 
 def tls_context(peer: str = "", identities: tuple[str, ...] = ()) -> dict[str, Any]:
     """Return the settings for mutual TLS with the roots of a peer or our own; a server must have one of some names."""
-    return {
-        "tls_certificate_provider_instance": {"instance_name": provider_name("")},
+    return {  # One provider for both: Java's library can miss renewals with two.
+        "tls_certificate_provider_instance": {"instance_name": provider_name(peer)},
         "validation_context": {
             "ca_certificate_provider_instance": {"instance_name": provider_name(peer)},
             "match_subject_alt_names": [{"exact": identity} for identity in identities],

@@ -9,6 +9,7 @@ from collections.abc import Collection, Container, Iterable
 
 import msgspec
 
+from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, CRITICAL
 from model.names import NodeName, ServiceName
@@ -99,7 +100,9 @@ class CatalogTables:
         index_instances = self.instances.add_index
         self._instances_by_node = index_instances(lambda row: (NodeName(row.node),))
         self._instances_by_name = index_instances(lambda row: (ServiceName(row.service.service),))
-        self._instances_by_kind = index_instances(lambda row: (row.service.kind,))
+        self._instances_by_kind = index_instances(
+            lambda row: ("", GRPC_NATIVE) if is_grpc_program(row.service) else (row.service.kind,)
+        )
         self._instances_by_kind_and_name = index_instances(
             lambda row: (kind_and_name(row.service.kind, row.service.service),)
         )
@@ -261,7 +264,7 @@ class CatalogTables:
         return self._instances_by_connect_name.find(key), self.connect_index(key)
 
     def instances_of_kind(self, kind: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
-        """Return all instances of a kind; "" is that of plain services."""
+        """Return all instances of a kind; "" is that of plain services, and `GRPC_NATIVE` finds some of those."""
         self._track(watch, topics.service_kind(kind))
         index = self._indexes.get(f"{LOCAL}service_kind.{kind_name(kind)}")
         return self._instances_by_kind.find(kind), index or self._floor()

@@ -10,7 +10,7 @@ from typing import Any
 
 from eventloop.imports import import_in_thread
 from mesh.intentions import PLAIN_CALLERS
-from mesh.services.native import is_grpc_program
+from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from mesh.services.sleep import is_stand_in
 from mesh.traffic.counts import Counts, total
 from mesh.traffic.reports import SLOT, Detail, Party, ProxyName
@@ -81,7 +81,7 @@ class _Query:
                 name = row.service.proxy.destination_service_name if kind == CONNECT_PROXY else row.service.service
                 if self._is_meant(party := Party(name, row.service.namespace)) and not is_stand_in(row.service):
                     yield party, ProxyName(row.node, row.service.id, name, party.namespace), kind != CONNECT_PROXY
-        for row in catalog.instances_of_kind("")[0]:
+        for row in catalog.instances_of_kind(GRPC_NATIVE)[0]:
             if is_grpc_program(instance := row.service) and self._is_meant(Party(instance.service, instance.namespace)):
                 party = Party(instance.service, instance.namespace)  # It never reports, so it is listed as missing.
                 yield party, ProxyName(row.node, instance.id, party.name, party.namespace), False

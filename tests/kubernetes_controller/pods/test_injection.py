@@ -13,7 +13,7 @@ import pytest
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.flags import Flags
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch
+from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch, read_pod_settings
 from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
 from tests.kubernetes_controller.pods.samples import INJECTION, pod
 
@@ -209,3 +209,21 @@ def test_containers_wait_for_their_proxy_without_a_timeout(monkeypatch: pytest.M
     monkeypatch.setattr(pod_proxy, "_is_ready", lambda address: address == "[::1]:21000" and seconds >= 3600)
     assert pod_proxy.await_proxy(cast(Flags, {"number": 0})) == 0
     assert seconds == 3600
+
+
+def test_a_grpc_program_gets_its_files_and_neither_envoy_nor_redirection() -> None:
+    document = pod(connect_inject="true", transparent_proxy="true", connect_service_upstreams="db:5000")
+    document["metadata"]["annotations"]["inject.istio.io/templates"] = "grpc-agent"
+    document["spec"]["containers"][0]["env"] = [{"name": "GRPC_XDS_BOOTSTRAP", "value": "/etc/istio/proxy/grpc.json"}]
+
+    found = inject(document, msgspec.structs.replace(INJECTION, defaults=Defaults(proxies="node")))
+
+    sidecar, _, _ = found["spec"]["initContainers"]
+    (container,) = found["spec"]["containers"]
+    directory = container["volumeMounts"][0]["mountPath"]
+    assert f"-grpc-dir={directory}" in sidecar["args"]
+    values = [item["value"] for item in container["env"] if item["name"] == "GRPC_XDS_BOOTSTRAP"]
+    assert values == [f"{directory}/bootstrap.json"]
+    assert "connect-service-upstreams has no effect" in read_pod_settings(found, INJECTION).problems[0]
+    del found["metadata"]["annotations"]["lictor.io/grpc-status"]  # A Pod of an earlier release has Envoy.
+    assert not read_pod_settings(found, INJECTION).is_grpc

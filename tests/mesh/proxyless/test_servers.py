@@ -1,13 +1,20 @@
 """The rules of a gRPC server, evaluated by the model of Envoy's access control."""
 
+import itertools
+import random
+
 import pytest
+from envoy.config.rbac.v3 import rbac_pb2
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from mesh import naming
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import unpack
+from mesh.envoy.policies.access import access_rules
 from mesh.envoy.resource import LISTENER, ROUTES
+from mesh.policies.authorization import Authorization, Rule
 from mesh.proxyless import servers
+from mesh.proxyless.access import grpc_access_rules
 from mesh.snapshot.dependencies import Defaults, Entry, Intentions, Roots
 from mesh.snapshot.draft import Unavailable
 from model.structs.catalog import ServiceRef
@@ -105,3 +112,18 @@ async def test_there_are_no_rules_while_a_restriction_may_be_missing(refused):
 
     world = Refusing()
     assert await compose_listener(world, await register_program(world, "api"), SERVER) is None
+
+
+def test_intentions_decide_as_in_envoy():
+    chance, names, namespaces = random.Random(1), ("web", "b/web", "svc", "*"), ("default", "svc", "de", "*")
+    sides = [side for side in itertools.product(names, namespaces) if side[1] != "*" or side[0] == "*"]
+    callers = [naming.service_uri(ServiceRef(*side), "dc2", TRUST) for side in sides if "*" not in side]
+    callers.append(naming.AgentIdentity(TRUST, "dc1", "a/svc/web").uri)
+    for _ in range(100):
+        chosen = sorted(chance.sample(sides, 4), key=lambda side: side.count("*"))
+        rules = tuple(Rule(name, action=chance.choice(("allow", "deny")), source_ns=place) for name, place in chosen)
+        authorization = Authorization("api", TRUST, rules, chance.random() < 0.5, has_namespaces=True)
+        both = rbac_pb2.RBAC(**grpc_access_rules([authorization])), access_rules(authorization, http=True)
+        for caller in callers:
+            request = rbac_model.Attributes(caller, {}, {}, (naming.account_uri("svc", "web"),))
+            assert len({rbac_model.is_allowed(item, request) for item in both}) == 1, (caller, rules)

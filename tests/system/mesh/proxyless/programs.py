@@ -5,10 +5,12 @@ For each line `TARGET METHOD [HEADER VALUE]...` of its input it makes a call, on
 the number of the status, and then the response or the error.
 """
 
+import re
 import shutil
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,6 +18,7 @@ from pathlib import Path
 import grpc
 
 from tests.support.process import free_ports
+from tests.support.runner.retries import report_retry
 from tests.support.tools import need_program
 from tests.support.waiting import until
 from tests.system.clients.fetch import fetch, run
@@ -25,6 +28,7 @@ HERE = Path(__file__).parent
 LIBRARIES = ("python", "go", "java", "node")
 PYTHON = (sys.executable, "-P", str(HERE / "program.py"))
 DENIED, UNAVAILABLE = "PERMISSION_DENIED", "UNAVAILABLE"
+_STALLED_HANDSHAKE = re.compile("Connection closed while performing protocol .*ClientSecurityHandler")
 _CODES = {str(code.value[0]): code.name for code in grpc.StatusCode}
 
 
@@ -51,21 +55,27 @@ class Program:
 
     def __init__(self, command, env, log):
         self.log, self.error, self._lock = log, "", threading.Lock()
+        self._has_stalled = False
         with log.open("ab") as errors:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": errors}
             self.process = subprocess.Popen(command, env=env, text=True, **pipes)
 
     def call(self, target, method="Name", **headers):
         """Return who responds, or the name of the status. A target is a local port, or what follows `xds:///`."""
-        target = f"127.0.0.1:{target}" if isinstance(target, int) else f"xds:///{target}"
+        address = f"127.0.0.1:{target}" if isinstance(target, int) else f"xds:///{target}"
         pairs = (word for name, value in headers.items() for word in (name.replace("_", "-"), value))
         path = method if method.startswith("/") else f"/test.Echo/{method}"
         with self._lock:
-            print(target, path, *pairs, file=self.process.stdin, flush=True)
+            print(address, path, *pairs, file=self.process.stdin, flush=True)
             code, _, text = self.process.stdout.readline().strip().partition(" ")
         if code == "0":
             return text
         self.error = text
+        if _STALLED_HANDSHAKE.search(text) and not self._has_stalled:
+            self._has_stalled = True
+            report_retry(["a handshake that grpc-java did not begin"], text)
+            time.sleep(2)  # Until then it does not reconnect.
+            return self.call(target, method, **headers)
         return _CODES[code]
 
     def count(self, calls, target, method="Name", **headers):
