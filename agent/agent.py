@@ -196,7 +196,7 @@ class Agent:
             self.namespace_tracker,
             self.proxy_tokens,
         )
-        self.programs = ProgramLoader(self.xds_server, config.node_name, _list_domains(config), self.tasks)
+        self.programs = ProgramLoader(self.xds_server, self.local.node, _list_domains(config), self.tasks)
         self.proxy_inspector = ProxyInspector(
             self.delegate,
             config.node_name,

@@ -11,6 +11,7 @@ from eventloop.tasks import Tasks
 from mesh.explain.facts import ProxyQuery, ProxyReport
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER, is_grpc_program
 from model.errors import PermissionDenied, RpcError
+from model.structs.catalog import Node
 from rpc.grpc.deferred_handler import DeferredHandler
 from rpc.grpc.server import Call, Handler, Method
 from rpc.grpc.status import CallError, Code
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 class ProgramLoader:
     """The agent's way to its gRPC programs."""
 
-    def __init__(self, xds_server: XdsServer, node: str, domains: Collection[str], tasks: Tasks) -> None:
+    def __init__(self, xds_server: XdsServer, node: Node, domains: Collection[str], tasks: Tasks) -> None:
         self._xds_server, self._node, self._domains, self._tasks = xds_server, node, domains, tasks
         self._programs: GrpcPrograms | None = None
 
@@ -60,12 +61,12 @@ class ProgramLoader:
         """Whether the program of one of this agent's instances is connected."""
         return self._programs is not None and self._programs.has_local_programs
 
-    def report(self, query: ProxyQuery) -> list[ProxyReport]:
+    async def report(self, query: ProxyQuery) -> list[ProxyReport]:
         """Return the reports on a service's programs, also on those of this agent that are not connected."""
-        reports = list(self._programs.report(query, self._node)) if self._programs is not None else []
-        connected = {report.id for report in reports if report.node == self._node}
+        reports = await self._programs.report(query, self._node) if self._programs is not None else []
+        connected = {report.id for report in reports if report.node == self._node.node}
         return reports + [
-            ProxyReport(node=self._node, id=instance.id)
+            ProxyReport(node=self._node.node, id=instance.id)
             for instance in self._xds_server.registered.services.values()
             if (instance.service, instance.namespace) == (query.service, query.namespace)
             and is_grpc_program(instance)

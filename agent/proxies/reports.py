@@ -7,7 +7,7 @@ this with a gossip query that names the service; only addresses from the proxy's
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 import msgspec
 
@@ -71,7 +71,7 @@ class ProxyInspector:
         registry: CombinedProxyRegistry,
         xds_server: XdsServer,
         list_checks: Callable[[ScopedID], Iterable[HealthCheck]],
-        report_programs: Callable[[facts.ProxyQuery], list[facts.ProxyReport]] = lambda _: [],
+        report_programs: Callable[[facts.ProxyQuery], Awaitable[list[facts.ProxyReport]]] | None = None,
     ) -> None:
         self._report_programs = report_programs
         self._list_checks = list_checks
@@ -156,8 +156,8 @@ class ProxyInspector:
             and service.namespace == query.namespace
             and query.service in (service.service, service.proxy.destination_service_name)
         ]
-        reports = await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies))
-        return [*reports, *self._report_programs(query)]
+        reports = list(await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies)))
+        return reports + (await self._report_programs(query) if self._report_programs is not None else [])
 
     def _list_registrations(self, key: ScopedID, main: NodeService) -> tuple[NodeService, ...]:
         """Return the registrations that a proxy serves, the main one first: a Pod may have several."""

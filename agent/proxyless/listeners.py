@@ -15,7 +15,7 @@ from mesh.proxyless.servers import GrpcServerAddress, close_server, translate_se
 from mesh.proxyless.targets import close_target, translate_target
 from mesh.services.native import CALLS_FAIL, DENIES_ALL
 from mesh.snapshot.parts import Snapshot
-from model.namespaces import is_valid_name
+from model.namespaces import DEFAULT_NAMESPACE, is_valid_name
 from model.structs.catalog import Upstream
 
 _FORMS = "dial NAME, NAME.service.consul or NAME.NAMESPACE.svc.cluster.local, each with or without :PORT"
@@ -82,7 +82,7 @@ def _parse_dns_name(labels: list[str]) -> Upstream:
     return Upstream(
         destination_type=PREPARED_QUERY if parsed.kind == "query" else "",
         destination_name=parsed.name,
-        destination_namespace=parsed.namespace,
+        destination_namespace=parsed.namespace or DEFAULT_NAMESPACE,
         destination_peer=parsed.peer,
         destination_port=parsed.port,
         datacenter=parsed.datacenter,

@@ -82,6 +82,7 @@ class GrpcProgram:
         self.token = token
         self.instance: NodeService | None = None
         """None until a Pod's is known."""
+        self.credentials: Snapshot | None = None
         self.streams: set[ProgramStream] = set()
         self.listeners: dict[ListenerKey, WatchedListener] = {}
         self.problem_changes = ChangeCounter()

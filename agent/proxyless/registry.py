@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -11,9 +11,10 @@ import msgspec
 
 from agent.proxies.xds_server import TOKEN_CHECK_INTERVAL, WITHDRAWAL_TIME, XdsServer
 from agent.proxyless.program import GrpcProgram
+from agent.proxyless.reports import report_program
 from agent.proxyless.streams import CredentialsStream, DiscoveryStream
 from eventloop.fairness import checkpoint
-from mesh.explain.facts import ProxyQuery, ProxyReport, ProxyState
+from mesh.explain.facts import ProxyQuery, ProxyReport
 from mesh.proxyless.bootstrap import MAX_STREAMS, Subject
 from mesh.services.labels import pod_key
 from mesh.services.native import DISCOVERY_METHOD, SUBJECT_HEADER
@@ -21,7 +22,7 @@ from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, PermissionDenied, RpcError
 from model.namespaces import is_valid_name
 from model.scoped_ids import ScopedID
-from model.structs.catalog import NodeService
+from model.structs.catalog import Node, NodeService
 from rpc.grpc.server import Call, Handler
 from rpc.grpc.status import CallError, Code
 
@@ -135,7 +136,8 @@ class GrpcPrograms:
         """gRPC then keeps its rules. A token may be gone with its namespace, whose servers must be closed first."""
         now, instance = asyncio.get_running_loop().time(), admission.program.instance
         admission.refused_at = admission.refused_at or now
-        if instance is not None and instance.namespace and now < admission.refused_at + WITHDRAWAL_TIME:
+        tracker, may_wait = self._xds_server.namespaces, now < admission.refused_at + WITHDRAWAL_TIME
+        if may_wait and tracker and instance and await tracker.confirm_deletion(instance.namespace):
             return
         log.warning("refused a gRPC program: instance=%r error=%s", admission.subject.id[:256], error.text)
         for stream in list(admission.program.streams):
@@ -147,17 +149,12 @@ class GrpcPrograms:
         """Whether an instance of this agent is connected."""
         return any(not subject.pod for subject, _ in self._admissions)
 
-    def report(self, query: ProxyQuery, node: str) -> Iterator[ProxyReport]:
-        """Yield the reports on a service's programs: about the called service if there is one, else their servers."""
-        for admission in self._admissions.values():
-            instance, listeners = admission.program.instance, list(admission.program.listeners.values())
-            if instance is None or (instance.service, instance.namespace) != (query.service, query.namespace):
-                continue
-            meant = [item for item in listeners if (item.called == query.called if query.called else item.is_server)]
-            state = ProxyState(
-                running=True,
-                complete=all(item.resources is not None for item in meant),
-                problems=list(dict.fromkeys(problem for item in meant for problem in item.list_problems())),
-            )
-            ports = sorted({item.port for item in listeners if item.port is not None})
-            yield ProxyReport(node=admission.subject.node or node, id=instance.id, state=state, server_ports=ports)
+    async def report(self, query: ProxyQuery, node: Node) -> list[ProxyReport]:
+        """Return the reports on a service's programs; `node` is this agent's."""
+        reports = []
+        for (subject, _), admission in self._admissions.items():
+            instance = admission.program.instance
+            if instance is not None and (instance.service, instance.namespace) == (query.service, query.namespace):
+                place = (subject.node, "") if subject.pod else (node.node, node.address)
+                reports.append(report_program(admission.program, instance, query.called, *place))
+        return list(await asyncio.gather(*reports))

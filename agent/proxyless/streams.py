@@ -137,6 +137,7 @@ class CredentialsStream(_ProgramHandler):
     async def _use(self, snapshot: Snapshot | None) -> None:
         if snapshot is not None:
             leaf, roots = snapshot.leaf, {bundle.peer: "".join(bundle.roots) for bundle in snapshot.trust}
+            self._program.credentials = snapshot
             key = to_pkcs8(leaf.private_key)
             self._credentials = ProgramCredentials(leaf.certificate, key, roots, snapshot.problems)
             self.wake()

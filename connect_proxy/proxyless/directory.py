@@ -36,7 +36,7 @@ class ProgramDirectory:
         except BlockingIOError:
             raise OSError(errno.EBUSY, "another `lictor connect grpc` uses it") from None
         self.socket = self.path / bootstrap.SOCKET_FILE
-        self.environment = bootstrap.program_environment(str(self.path), os.environ.get(bootstrap.EXPERIMENTS, ""))
+        self.environment = bootstrap.program_environment(str(self.path), os.environ.get(bootstrap.EXPERIMENTS))
         self._files: dict[str, str] = {}
 
     def write(self, subject: Subject, credentials: ProgramCredentials) -> None:

@@ -74,7 +74,8 @@ class ProgramLink:
                 if is_logged_out or (code != Code.UNAVAILABLE and not self.is_ready.is_set()):
                     raise
                 effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
-                self._show([f"no updates from the agent, {effect}: {error}"])
+                advice = "; restart this command with a valid token" if code == Code.UNAUTHENTICATED else ""
+                self._show([f"no updates from the agent, {effect}: {error}{advice}"])
             if self._is_connected.is_set():
                 backoff.reset()
             self._is_connected.clear()

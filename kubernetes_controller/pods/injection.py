@@ -344,8 +344,8 @@ def _add_grpc_directory(container: dict[str, Any]) -> None:
     """Give a container the bootstrap file of gRPC, in place of any that it names, such as Istio's."""
     from mesh.proxyless.bootstrap import EXPERIMENTS, program_environment
 
-    own = {entry.get("name"): entry.get("value") for entry in container.get("env") or ()}
-    variables = program_environment(GRPC_DIRECTORY, str(own.get(EXPERIMENTS) or ""))
+    own = {entry.get("name"): entry.get("value", "") for entry in container.get("env") or ()}
+    variables = program_environment(GRPC_DIRECTORY, own.get(EXPERIMENTS))
     others = [entry for entry in container.get("env") or () if entry.get("name") not in variables]
     container["env"] = [*({"name": name, "value": value} for name, value in variables.items()), *others]
     container["volumeMounts"] = [*(container.get("volumeMounts") or ()), {**_GRPC_MOUNT, "readOnly": True}]

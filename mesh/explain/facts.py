@@ -180,7 +180,7 @@ class ProxyReport(Wire, frozen=True):
     that cannot be reached, with the reason. `request_timeout` is its own for the service's responses, in seconds: 0 for
     none, None for Envoy's default. `pod_services` are those of a Pod that has several, the main one first.
     `lacks_route`: it is transparent, and has nothing for the `called` service of the query. A gRPC program is
-    reported like a proxy, with the `server_ports` for which it has asked for rules.
+    reported like a proxy, with the `server_ports` for which it has asked for rules, and itself as the endpoint.
     """
 
     endpoints: Annotated[dict[str, str] | None, WIRE_OMIT] = None

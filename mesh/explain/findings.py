@@ -64,10 +64,12 @@ ADVICE = {
         "Start it: lictor connect grpc -for=ID -- PROGRAM. "
         "If it is running, check its token: it enforces its last intentions, not the present ones."
     ),
-    "grpc-no-server": "Use gRPC's xDS server, with xDS credentials, at the registered port.",
+    "grpc-no-server": "Use gRPC's xDS server, with xDS credentials, at the registered address and port.",
     "grpc-needs-protocol": "Set protocol = grpc in the service-defaults of the called service.",
     "grpc-closed": "Remove that setting, or give the service an Envoy.",
-    "grpc-problem": "Give the service an Envoy if it needs this.",
+    "grpc-lacks-rights": "Run lictor connect grpc with a token that also reads the called service and its nodes.",
+    "grpc-not-native": "Register it with a port and -grpc-native, or add connect { native = true } to its file.",
+    "grpc-problem": "",
     # Where calls lead
     "redirect-loop": "Remove one of the redirects from the service-resolver entries.",
     "splitter-loop": "Remove one of the splitters in the loop.",

@@ -7,7 +7,7 @@ from mesh.explain.findings import Findings
 from mesh.explain.instances import Rows
 from mesh.localities import locality_of
 from mesh.naming import service_label
-from mesh.services.native import CALLS_FAIL, DENIES_ALL, HTTP2_PROTOCOLS, is_grpc_program
+from mesh.services.native import CALLS_FAIL, DENIES_ALL, HTTP2_PROTOCOLS, UNREADABLE, is_grpc_program
 from mesh.services.ports import find_port_number
 from model.structs.catalog import CheckServiceNode, NodeService
 
@@ -38,6 +38,9 @@ def check_native_server(
     port = find_port_number(instance.ports, way.port) or instance.port
     if not (ports := {number for report in own for number in report.server_ports or ()}):
         text = f"{instance.id} has started no xDS server, so nothing at its port {port} enforces intentions"
+        findings.fault("grpc-no-server", text)
+    elif failure := next((item for report in own for item in (report.endpoints or {}).items()), None):
+        text = f"{instance.id} completes no TLS handshake at {failure[0]}, where callers dial it: {failure[1]}"
         findings.fault("grpc-no-server", text)
     elif port not in ports:
         text = f"{instance.id} is registered at port {port}, but its xDS server is at port {min(ports)}"
@@ -72,7 +75,9 @@ def _check_program(row: CheckServiceNode, reports: Reports, call: Call, findings
     if not all(report.state.complete for report in running):
         findings.fault("proxy-unconfigured", f"The agent has not finished composing the configuration of {instance.id}")
     for problem in dict.fromkeys(problem for report in running for problem in report.state.problems or ()):
-        if problem.startswith((DENIES_ALL, CALLS_FAIL)):
+        if problem.startswith(UNREADABLE):
+            findings.fault("grpc-lacks-rights", f"{instance.id} has no proxy, and {problem}")
+        elif problem.startswith((DENIES_ALL, CALLS_FAIL)):
             findings.fault("grpc-closed", f"{instance.id} has no proxy, and {problem}")
         else:
             findings.warn("grpc-problem", f"{instance.id} has no proxy: {problem}")

@@ -9,6 +9,7 @@ from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.idle_sidecars import remove_advice
+from mesh.services.native import is_grpc_program
 from mesh.services.sleep import is_sleeping
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
 from mesh.snapshot.endpoints import endpoints_of, is_reachable, wake_timeout
@@ -174,6 +175,8 @@ def _explain_absence(
     elif services[0].kind == CONNECT_PROXY:
         proxied_service = services[0].proxy.destination_service_name
         findings.fault("destination-is-proxy", f"{target.service_ref} is the proxy of {proxied_service}")
+    elif is_grpc_program(services[0]):
+        findings.fault("grpc-not-native", f"{words} is registered as a gRPC program that only calls others")
     else:
         findings.fault("destination-without-sidecar", f"{words} has no sidecar, so it is not in the mesh")
 

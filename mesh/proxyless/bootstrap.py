@@ -51,14 +51,14 @@ def roots_file(peer: str) -> str:
     return f"{provider_name(peer)}.pem" if peer else "roots.pem"
 
 
-def program_environment(directory: str, experiments: str = "") -> dict[str, str]:
+def program_environment(directory: str, experiments: str | None = None) -> dict[str, str]:
     """Return the variables that a program needs; `experiments` is its own value of `EXPERIMENTS`."""
     return {
         "GRPC_XDS_BOOTSTRAP": f"{directory}/{BOOTSTRAP_FILE}",
         "GRPC_EXPERIMENTAL_XDS_SNI": "true",  # Mesh gateways, and Pods with several Services, need the server name.
         "GRPC_XDS_EXPERIMENTAL_RBAC": "true",  # Node's servers otherwise reject their listeners.
         # With it, the servers of grpcio 1.84 and 1.85 crash when a method responds with an error.
-        EXPERIMENTS: f"-xds_server_filter_chain_per_route,{experiments}".rstrip(","),
+        EXPERIMENTS: "-xds_server_filter_chain_per_route" if experiments is None else experiments,
     }
 
 

@@ -13,18 +13,19 @@ from mesh.proxyless.limitations import check_settings
 from mesh.requests import VirtualHost
 from mesh.services.central_defaults import upstreams_of, with_defaults
 from mesh.services.labels import KUBERNETES_NAMESPACE
-from mesh.services.native import CALLS_FAIL, GRPC_NATIVE, is_grpc_program
+from mesh.services.native import CALLS_FAIL, GRPC_NATIVE, UNREADABLE, is_grpc_program
 from mesh.snapshot.authorization import for_port
 from mesh.snapshot.calls.finish import finish_calls
 from mesh.snapshot.compose import Composition
 from mesh.snapshot.dependencies import Defaults, Endpoints, Identity, PeerRoots, Roots
-from mesh.snapshot.draft import Draft, Registration, Results
+from mesh.snapshot.draft import Draft, Registration, Results, Unavailable
 from mesh.snapshot.inbound import compose_own_authorization, tls_mode
 from mesh.snapshot.parts import Leaf, Listener, RouteTable, Snapshot, TrustBundle
 from mesh.snapshot.upstreams import Upstreams
+from model.errors import AccessDenied, classify
 from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, spelled, stored
-from model.structs.catalog import ConnectProxyConfig, Upstream
+from model.structs.catalog import ConnectProxyConfig, ServiceRef, Upstream
 
 _NO_LEAF = Leaf("", "", 0.0)
 
@@ -56,7 +57,7 @@ def compose_server(port: int, registration: Registration, results: Results) -> C
             name = naming.public_routes(str(number))
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), ()),), for_port(authorization, number))
     if not instance.connect.native:
-        draft.add_problem("the mesh sends it no calls, as it is not registered with -grpc-native and a port")
+        draft.add_problem("the mesh sends it no calls, as its registration lacks a port or connect { native = true }")
     elif not is_grpc_program(instance):
         draft.add_problem(f'proxies that carry TCP cannot call it, as its metadata lacks {GRPC_NATIVE} = "true"')
     if tls_mode(draft, port) not in ("", "strict"):
@@ -68,19 +69,33 @@ def compose_server(port: int, registration: Registration, results: Results) -> C
 
 def compose_target(target: DialedTarget, registration: Registration, results: Results) -> Composition:
     """Compose the snapshot for a target. Its one listener has a filter chain, unless calls are to fail."""
-    draft = _start(registration, results)
-    if (upstream := _resolve(draft, target)) is None or draft.missing:
-        return _finish(draft)
-    draft = _with_defaults(draft, upstream)
-    upstreams, chains = Upstreams(draft, _roots(draft).trust_domain), []
-    if not draft.missing and check_settings(draft, "outbound"):
-        chains = upstreams.filter_chains(draft.upstreams[0], (), target.number)
-    if len(chains) > 1:
+    draft, chains = _start(registration, results), []
+    upstream, place = target.upstream, target.kubernetes_namespace
+    namespace = _mirror(draft, place) if place else draft.resolve(upstream.destination_namespace)
+    service = ServiceRef(upstream.destination_name, namespace)
+    if (resolved := _resolve(draft, target, namespace)) is not None and not draft.missing:
+        draft = _with_defaults(draft, resolved)
+        if not draft.missing and check_settings(draft, "outbound"):
+            chains = Upstreams(draft, _roots(draft).trust_domain).filter_chains(draft.upstreams[0], (), target.number)
+    if not chains:
+        _report_unavailable(draft, service)
+    elif len(chains) > 1:
         draft.add_problem("routes by ServerNames have no effect")
-    label = naming.service_label(upstream.destination_name, upstream.destination_namespace)
+    if chains and not any((*draft.endpoints.values(), *(item.endpoints for item in draft.clusters.values()))):
+        draft.add_problem(f"{service} has no healthy instance in the mesh")
+    label = naming.service_label(service.name, namespace)
     draft.listeners.append(Listener("", "", 0, "outbound", tuple(chains[:1]), upstream=label))
     finish_calls(draft)
     return _finish(draft)
+
+
+def _report_unavailable(draft: Draft, service: ServiceRef) -> None:
+    """Mark the failed queries among the problems as the reason why a target has no chain."""
+    reasons = {item.reason for item in map(draft.results.get, draft.dependencies) if isinstance(item, Unavailable)}
+    for position, problem in enumerate(draft.problems):
+        if problem in reasons:
+            is_denied = isinstance(classify(problem), AccessDenied)
+            draft.problems[position] = f"{UNREADABLE}{service}" if is_denied else CALLS_FAIL + problem
 
 
 def _start(registration: Registration, results: Results) -> Draft:
@@ -107,13 +122,12 @@ def _with_defaults(first: Draft, *upstreams: Upstream) -> Draft:
     return draft
 
 
-def _resolve(draft: Draft, target: DialedTarget) -> Upstream | None:
-    """Return a target's upstream with its namespace and its named port; None, with a problem, if it has neither."""
+def _resolve(draft: Draft, target: DialedTarget, namespace: Stored) -> Upstream | None:
+    """Return a target's upstream with its named port; None, with a problem, if its name leads nowhere."""
     upstream, number, place = target
     if stored(upstream.destination_namespace) and not draft.has_namespaces:
         draft.add_problem(f"{CALLS_FAIL}namespaces are not enabled")
         return None
-    namespace = _mirror(draft, place) if place else draft.resolve(upstream.destination_namespace)
     upstream = replace(upstream, destination_namespace=spelled(namespace))
     if upstream.destination_type:  # A prepared query has no chain with a protocol.
         return replace(upstream, config={"protocol": "grpc"})

@@ -9,6 +9,7 @@ from mesh.extensions.rules import KINDS, decode_arguments, version_matches
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, PORT_PROTOCOLS, UPSTREAM_ROUTERS
 from mesh.services.native import CALLS_FAIL, DENIES_ALL
+from mesh.snapshot.calls.limits import UNLIMITED
 from mesh.snapshot.draft import Draft, request_normalization, tls_versions
 from mesh.snapshot.extensions import upstream_extensions
 from mesh.snapshot.inbound import CUSTOM_LISTENER
@@ -18,6 +19,7 @@ from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import MeshTLSConfig
 
 _FOLLOWED_KEYS = ("protocol", PORT_PROTOCOLS, DECLARED_PROTOCOLS, UPSTREAM_ROUTERS, UNPRIVILEGED)
+_TIMEOUT = "local_request_timeout_ms"
 _Limitation = tuple[str, bool]
 """A setting, and whether it closes."""
 
@@ -79,7 +81,9 @@ def _list_server_settings(draft: Draft) -> Iterator[_Limitation]:
     proxy, normalization = draft.service.proxy, request_normalization(draft.mesh)
     if draft.settings.string(CUSTOM_LISTENER):
         yield CUSTOM_LISTENER, True
-    yield from ((key[:100], False) for key in proxy.config or () if key not in (*_FOLLOWED_KEYS, CUSTOM_LISTENER))
+    lifted = [_TIMEOUT] if draft.settings.milliseconds(_TIMEOUT) in (0, UNLIMITED) else []
+    followed = *_FOLLOWED_KEYS, *lifted, CUSTOM_LISTENER
+    yield from ((key[:100], False) for key in proxy.config or () if key not in followed)
     if proxy.access_logs.enabled:
         yield "AccessLogs", False
     if proxy.expose.checks or proxy.expose.paths:

@@ -17,6 +17,7 @@ SUBJECT_HEADER = "x-lictor-instance"
 """Names the instance in the calls of both methods."""
 DENIES_ALL, CALLS_FAIL = "all calls are denied: ", "calls fail: "
 """The beginnings of the problems that close a program's server, and one of its targets."""
+UNREADABLE = f"{CALLS_FAIL}the token of its command may not read "
 
 
 def is_grpc_program(service: NodeService) -> bool:

@@ -15,6 +15,7 @@ from mesh.policies.rules import named_ports, port_numbers
 from mesh.policies.selection import EDGE_KINDS, PERMISSIVE
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, MAIN_SERVICE, POD_UID, SYNTHETIC, metadata_key
+from mesh.services.native import is_grpc_program
 from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.endpoints import CLUSTER
 from model.budget import charge
@@ -56,6 +57,11 @@ class Profile(NamedTuple):
     accepts_plain: bool = False
     """Whether its service also accepts plain connections there."""
     protocol: str = ""
+
+    @property
+    def enforces(self) -> bool:
+        """Whether it is a sidecar, or a gRPC program that takes the place of one: no other instance has a protocol."""
+        return self.kind == CONNECT_PROXY or bool(self.protocol)
 
 
 class UpstreamInputs:
@@ -130,6 +136,9 @@ class UpstreamInputs:
             if address := (service.tagged_addresses or {}).get(CLUSTER):
                 accepts_plain = proxy.mode != TRANSPARENT or proxy.mutual_tls_mode == PERMISSIVE
                 rest = False, address.address, accepts_plain, str((proxy.config or {}).get("protocol") or "")
+        elif service.connect.native and is_grpc_program(service):
+            address = (service.tagged_addresses or {}).get(CLUSTER)
+            rest = False, address.address if address else None, False, "grpc"
         elif kind and kind not in EDGE_KINDS:
             return None
         labels = frozenset([(key, meta[key]) for key in meta.keys() & keys] if meta else ())

@@ -27,7 +27,7 @@ from mesh.policies.selection import ANY_POD, EDGE_KINDS, Workload, allows_by_def
 from mesh.policies.summaries import simplify_policies, summarize
 from mesh.services.labels import KUBERNETES_NAMESPACE, SYNTHETIC
 from model.budget import charge, filling_cache
-from model.kinds import CONNECT_PROXY, ROUTING_KINDS, WAKE_TIMEOUT, EntryKind
+from model.kinds import ROUTING_KINDS, WAKE_TIMEOUT, EntryKind
 from model.names import SERVERS_SERVICE, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored, spelled
 from model.structs.catalog import ServiceRef
@@ -285,7 +285,7 @@ class Callees:
         """
         own = [item for item in profiles if item.name == service.name]
         meta = frozenset([(KUBERNETES_NAMESPACE, ANY_POD)] if service in self._manual else ())
-        sidecars = [item for item in own if item.kind == CONNECT_PROXY]
+        sidecars = [item for item in own if item.enforces]
         chosen = sidecars or own or [Profile(service.name, service.namespace, meta=meta)]
         return frozenset(map(self.policies.select, chosen))
 
@@ -315,7 +315,7 @@ class Callees:
 
     def _add_service(self, store: Store, lookup: Lookup, service: ServiceRef, profiles: list[Profile]) -> None:
         # What may exceed the budget comes before any change.
-        selected, sidecars = self._select(service, profiles), [item for item in profiles if item.kind == CONNECT_PROXY]
+        selected, sidecars = self._select(service, profiles), [item for item in profiles if item.enforces]
         addresses = [self._describe_address(lookup, item, False) for item in sidecars if item.address is not None]
         plain_ones = [self._describe_address(lookup, item, True) for item in sidecars if item.accepts_plain]
         is_routed = service in self._manual

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agent.proxies import composer
+from agent.proxies import composer, snapshot_handle
 from agent.proxies import snapshots as module
 from agent.proxies.snapshot_sources import HostSidecarsSource
 from eventloop import fairness
@@ -218,8 +218,8 @@ async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: p
         assert goes_on.wait(60), "nobody is served meanwhile"
         return real(*args)
 
-    real = module.compose
-    monkeypatch.setattr(module, "compose", compose)
+    real = snapshot_handle.compose
+    monkeypatch.setattr(snapshot_handle, "compose", compose)
     gateway = await agent.register("edge", "10.0.0.1", Service="edge", Kind="mesh-gateway", Port=443)
     agent.services[service_key(gateway)] = gateway
     with agent.snapshots.track(service_key(gateway)) as kept:
@@ -231,7 +231,7 @@ async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: p
 
 
 async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    agent, real, broken_off = Agent(), module.compose, list[None]()
+    agent, real, broken_off = Agent(), snapshot_handle.compose, list[None]()
 
     def compose(*args: Any) -> Any:
         if threading.current_thread() is threading.main_thread():
@@ -239,7 +239,7 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
             raise BudgetExceeded
         return real(*args)
 
-    monkeypatch.setattr(module, "compose", compose)
+    monkeypatch.setattr(snapshot_handle, "compose", compose)
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
@@ -249,8 +249,8 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
 
 
 async def test_not_every_reply_triggers_a_composition(monkeypatch: pytest.MonkeyPatch) -> None:
-    agent, real, composed = Agent(), module.compose, list[None]()
-    monkeypatch.setattr(module, "compose", lambda *args: composed.append(None) or real(*args))
+    agent, real, composed = Agent(), snapshot_handle.compose, list[None]()
+    monkeypatch.setattr(snapshot_handle, "compose", lambda *args: composed.append(None) or real(*args))
     monkeypatch.setattr(composer, "DEBOUNCE", 60.0)
     monkeypatch.setattr(fairness, "TIME_SLICE", 0.0)  # Answers come one after the other.
     upstreams = [{"DestinationName": f"web{number}", "LocalBindPort": 9000 + number} for number in range(40)]

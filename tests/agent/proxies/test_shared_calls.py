@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from agent.proxies import snapshot_handle
 from agent.proxies import snapshots as module
 from agent.proxies.reports import _lacks_route
 from agent.proxies.translator import Translator
@@ -103,7 +104,11 @@ async def test_a_changed_instance_costs_one_query_one_section_and_one_resource(a
         return [item.translate(name, agent.handles[name].snapshot, ()).resources for name, item in translators.items()]
 
     before, work = translate(), Counter()
-    for owner, name in ((module, "compose"), (transparent, "compose_address_chains"), (transparent, "Outline")):
+    for owner, name in (
+        (snapshot_handle, "compose"),
+        (transparent, "compose_address_chains"),
+        (transparent, "Outline"),
+    ):
         real = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *args, name=name, real=real: work.update([name]) or real(*args))
     await agent.move("web", "10.0.0.2", *"abc")

@@ -6,6 +6,8 @@ from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
 
 from agent.proxyless.listeners import parse_target
 from mesh.envoy.resource import CLUSTER, ENDPOINTS
+from mesh.snapshot.dependencies import Chain
+from mesh.snapshot.draft import Unavailable
 from tests.mesh.proxyless.world import register_program, translate_listener
 from tests.mesh.snapshot.world import World
 
@@ -84,6 +86,7 @@ async def test_every_cluster_of_a_failover_has_tls(world):
 
 
 async def test_settings_without_an_effect_are_reported(world):
+    await register_program(world, "api")
     central = {"Defaults": {"PassiveHealthCheck": {"MaxFailures": 3}, "Limits": {"MaxConcurrentRequests": 7}}}
     await world.write(Kind="service-defaults", Name="web", UpstreamConfig=central)
     await world.write(Kind="service-resolver", Name="api", LoadBalancer={"Policy": "least_request"})
@@ -121,3 +124,13 @@ async def test_two_failovers_share_no_cluster(world):
         await world.write(Kind="service-resolver", Name=name, Failover={"*": {"Service": "spare"}})
     await world.write(Kind="service-splitter", Name="api", Splits=[{"Weight": 50}, {"Weight": 50, "Service": "next"}])
     assert sum(kind == CLUSTER and "spare" in name for kind, name in (await dial(world, "api")).resources) == 2
+
+
+async def test_a_typo_and_a_missing_permission_are_reported(world):
+    class Refusing(World):
+        async def answer(self, dependency):
+            is_refused = isinstance(dependency, Chain)
+            return Unavailable(f"{dependency}: Permission denied") if is_refused else await super().answer(dependency)
+
+    assert (await dial(world, "apj")).problems == ("apj has no healthy instance in the mesh",)
+    assert (await dial(Refusing(), "api")).problems == ("calls fail: the token of its command may not read api",)

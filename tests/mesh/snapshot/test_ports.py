@@ -101,7 +101,7 @@ async def test_native_services_are_reached_at_each_port(world: World) -> None:
     )
     upstream = {**METRICS, "DestinationName": "native"}
     found = await world.compose(await world.sidecar("client", Upstreams=[upstream]))
-    assert found.endpoints == {f"metrics~native.{TAIL}": (Endpoint("10.0.0.5", 9090),)}
+    assert found.endpoints == {f"metrics~native.{TAIL}": (Endpoint("10.0.0.5", 9090, is_native=True),)}
 
 
 async def test_transparent_proxies_tell_ports_apart_by_number(world: World) -> None:

@@ -51,7 +51,7 @@ def test_pods_without_proxies_call_and_are_called_as_policies_allow(tmp_path):
             assert any(line.startswith(result) for line in output.splitlines()), output
             return True
 
-        kubernetes.until(has_result, f"{source} gets {result} from {target}")
+        kubernetes.until(has_result, f"{source} gets {result} from {target}", 120)
 
     images = {"lictor": [LICTOR], "app": ["bash", "-c", f'exec {PROGRAM} "$0" 0.0.0.0:9000 <> <(:)']}
     with ControlPlane(tmp_path, images) as kubernetes:

@@ -33,6 +33,8 @@ class Mesh:
             ("echo", echo, {"Port": self._public}),
             ("caller", 1, {"Port": caller, "Proxy": {"Upstreams": upstreams}}),
         ):
+            # The default check could hit a proxy that is being replaced, and be reported after the next call.
+            sidecar["Checks"] = [{"AliasService": name}]
             body = {"Name": name, "Port": port, "Address": "127.0.0.1", "Connect": {"SidecarService": sidecar}}
             agent.json("PUT", "/v1/agent/service/register", body)
         self._proxies: dict[str, subprocess.Popen[bytes]] = {}

@@ -146,7 +146,7 @@ def _read_authorities(flags: Flags, flag_prefix: str, variable_prefix: str) -> s
         raise CommandError(f"Error loading CA File: {go_text(error)}") from None
 
 
-def check_grpc_port(flags: Flags, port: GrpcPort) -> None:
+def check_grpc_port(flags: Flags, port: GrpcPort, client: str = "Envoy") -> None:
     """Connect as Envoy will. Raises CommandError with the cure.
 
     An address that the user gave may be a tunnel that opens later, so it is only a warning if that is closed.
@@ -160,7 +160,7 @@ def check_grpc_port(flags: Flags, port: GrpcPort) -> None:
         problem = f"{subject} cannot be reached ({go_text(error)})"
         if not _read_grpc_address(flags):
             raise CommandError(f"{problem}: run this on the agent's host, or set -grpc-addr") from None
-        print(f"Warning: {problem}. Envoy keeps trying; check -grpc-addr or CONSUL_GRPC_ADDR", file=sys.stderr)
+        print(f"Warning: {problem}. {client} keeps trying; check -grpc-addr or CONSUL_GRPC_ADDR", file=sys.stderr)
         return
     with connection:
         if problem := _test_connection(connection, port.authorities):

@@ -86,7 +86,7 @@ def _find_access(flags: Flags, api: ApiClient, instance: dict[str, Any]) -> Agen
     port, tls = find_grpc_port(flags, api), None
     if not port.address.port:
         raise CommandError("Error: -grpc-addr must be host:port")
-    check_grpc_port(flags, port)
+    check_grpc_port(flags, port, "The command")
     if port.authorities is not None:
         tls = trusting_context(pem=port.authorities)
         tls.check_hostname = False  # As for Envoy.

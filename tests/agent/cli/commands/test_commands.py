@@ -15,6 +15,7 @@ ELSEWHERE = {
     **dict.fromkeys(("cluster backup", "cluster operator"), "tests/system/cluster/security/test_second_day.py"),
     "ui": "tests/system/ui/test_access.py",
     "connect drain": "tests/system/mesh/live/test_failing_instances.py",
+    "connect grpc": "tests/system/mesh/proxyless/test_command.py",
     "connect envoy": "tests/system/connect_proxy/test_hosts.py",
     "connect proxy": "tests/connect_proxy/test_proxy.py",
     "connect tap": "tests/system/mesh/live/test_tap.py",

@@ -88,6 +88,15 @@ def test_a_server_with_plain_credentials_denies_all_and_one_without_xds_is_repor
     mesh.native("careless", arguments=["plain"]).expect(DENIED, mesh.ports["careless"])
     mesh.native("open", ("env", "-u", "GRPC_XDS_BOOTSTRAP", *PYTHON)).expect("open", mesh.ports["open"])
     assert "open has started no xDS server" in mesh.explain("careless", "open")
+    assert "careless completes no TLS handshake" in mesh.explain("open", "careless")
+
+
+def test_a_server_at_another_address_than_the_registered_one_is_reported(mesh):
+    mesh.native("moved").expect("moved", "moved")
+    assert "moved: works" in mesh.explain("moved", "moved")
+    flags = "-name=moved", "-address=127.0.0.2", f"-port={mesh.ports['moved']}", "-grpc-native"
+    assert mesh.agent.cli("services", "register", *flags).returncode == 0
+    assert "completes no TLS handshake at 127.0.0.2" in mesh.explain("moved", "moved")
 
 
 def test_tcp_sidecars_call_a_program_which_is_told_why_it_cannot_call_them(mesh):
@@ -103,9 +112,9 @@ def test_a_deregistered_server_learns_of_denials_and_a_deleted_namespace_closes_
     agent = mesh.agent
     agent.until(lambda: agent.json("PUT", "/v1/namespace", {"Name": "team"}))
     client = mesh.native("client")
-    server, leaving = mesh.native("orders", Namespace="team"), mesh.native("leaving")
+    server, _ = mesh.native("orders", Namespace="team"), mesh.native("leaving")
     client.expect("orders", "orders.service.team.ns.consul")
-    leaving.expect("leaving", "leaving")
+    server.expect("leaving", "leaving.service.consul")
     copy = {"Service": "leaving", "Port": mesh.ports["leaving"], "Connect": {"Native": True}}
     agent.json("PUT", "/v1/catalog/register", {"Node": "other", "Address": "127.0.0.1", "Service": copy})
     agent.json("PUT", "/v1/agent/service/deregister/leaving")
