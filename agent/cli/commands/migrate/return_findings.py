@@ -6,6 +6,7 @@ from typing import Any, BinaryIO
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
 from agent.diagnostics.findings import shorten
 from mesh.documents.rows import DOCUMENTS
+from mesh.services.native import is_grpc_program
 from model.codec.wire import Wire, from_wire
 from model.commands import CommandType
 from model.compat.consul_support import (
@@ -63,6 +64,7 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     spellings: dict[tuple[str, str], list[str]] = {}
     restricting: set[tuple[str, str]] = set()
     segmented, attached = set[str](), set[str]()
+    programs: set[str] = set()
     for kind, value in read_records(state)[1]:
         if kind == CommandType.NAMESPACE:  # These come first, and make the other findings meaningless.
             yield Finding(MUST, "namespaces", "are enabled, so Consul refuses the snapshot", _NAMESPACES_ADVICE)
@@ -83,6 +85,8 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
                 segmented.add(registration.node)
             if not registration.peer_name and registration.check is not None and lacks_gossip((registration.check,)):
                 attached.add(registration.node)
+            if not registration.peer_name and registration.service and is_grpc_program(registration.service):
+                programs.add(registration.service.service)
         elif kind == CommandType.SYSTEM_METADATA:
             metadata = from_wire(SystemMetadataEntry, value)
             documents += metadata.key.startswith(DOCUMENTS)
@@ -101,6 +105,9 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
         yield Finding(MUST, "network segments", text, f"{_GOSSIP_ADVICE} Then remove `segments` from the servers.")
     if attached:
         yield Finding(MUST, "agents without gossip", f"Consul removes {shorten(sorted(attached))}", _GOSSIP_ADVICE)
+    if programs:
+        text = f"Consul cannot configure {shorten(sorted(programs))}"
+        yield Finding(MUST, "gRPC without proxies", text, "Give them sidecars.")
     if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters enable it, and Consul has no equivalent.
         text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
         yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")

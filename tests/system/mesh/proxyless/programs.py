@@ -16,6 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
+import pytest
 
 from tests.support.process import free_ports
 from tests.support.runner.retries import report_retry
@@ -27,6 +28,8 @@ from tests.system.clients.go_build import build
 HERE = Path(__file__).parent
 LIBRARIES = ("python", "go", "java", "node")
 PYTHON = (sys.executable, "-P", str(HERE / "program.py"))
+shares_commands = pytest.mark.xdist_group("grpc-libraries")
+"""For the tests with the fixture `commands`, so that one worker builds them."""
 DENIED, UNAVAILABLE = "PERMISSION_DENIED", "UNAVAILABLE"
 _STALLED_HANDSHAKE = re.compile("Connection closed while performing protocol .*ClientSecurityHandler")
 _CODES = {str(code.value[0]): code.name for code in grpc.StatusCode}

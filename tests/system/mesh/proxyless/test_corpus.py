@@ -23,9 +23,9 @@ from tests.mesh import recorder
 from tests.mesh.proxyless.world import SERVER, compose_listener
 from tests.support.process import dev_agent, free_ports
 from tests.support.waiting import until
-from tests.system.mesh.proxyless.programs import LIBRARIES, Program
+from tests.system.mesh.proxyless.programs import LIBRARIES, Program, shares_commands
 
-pytestmark = [pytest.mark.timeout(1500), pytest.mark.on_change("mesh/proxyless", "tests/mesh/golden")]
+pytestmark = [pytest.mark.timeout(1500), shares_commands, pytest.mark.on_change("mesh/proxyless", "tests/mesh/golden")]
 
 
 async def compose_cases():

@@ -30,6 +30,7 @@ def test_the_guide_works_on_one_host_and_across_two(tmp_path):
         assert "hello, web" in host2.type("env $(cat grpc/environment) python3 client.py")
         host1.until("lictor explain -format=json shop api", '"Works": "yes"')
         host1.until("lictor stat api", "calls may be missing: api (api on host1)")
+        assert "Consul cannot configure api, shop, web" in host1.refused("lictor migrate check -back")
 
         assert "PERMISSION_DENIED" in host1.refused(deny)
         assert "Traceback" not in "".join(path.read_text() for path in tmp_path.glob("*/.local/state/lictor/logs/*"))

@@ -12,9 +12,9 @@ import pytest
 from tests.support.process import free_ports
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
-from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs
+from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs, shares_commands
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.timeout(1500), shares_commands]
 each_library = pytest.mark.parametrize("library", LIBRARIES)
 SUBSETS = {name: {"Filter": f'Service.ID == "{name}"'} for name in ("v1", "v2")}
 

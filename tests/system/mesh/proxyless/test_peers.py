@@ -4,9 +4,10 @@ import pytest
 
 from tests.support.waiting import until
 from tests.system.mesh.live.hosts import running_hosts
-from tests.system.mesh.proxyless.programs import Programs
+from tests.system.mesh.proxyless.programs import Programs, shares_commands
 
 
+@shares_commands
 @pytest.mark.timeout(1500)
 def test_a_peer_is_called_with_its_own_roots_and_server_name(commands, tmp_path):
     with running_hosts(tmp_path) as hosts, Programs(hosts.b.agent) as west, Programs(hosts.east.agent) as east:

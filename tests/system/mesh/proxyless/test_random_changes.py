@@ -11,7 +11,7 @@ from tests.support.process import free_ports
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
 from tests.system.mesh.live.world import DENIED, NEAR, NOBODY, PATHS, World, random_entry
-from tests.system.mesh.proxyless.programs import Programs
+from tests.system.mesh.proxyless.programs import Programs, shares_commands
 
 SEQUENCES = int(os.environ.get("LICTOR_MESH_SEQUENCES", "15"))
 SEED = os.environ.get("LICTOR_MESH_SEED", "1")
@@ -53,6 +53,7 @@ def judge(caller, target, path, world):
     )
 
 
+@shares_commands
 @pytest.mark.timeout(1500 + 10 * SEQUENCES)
 def test_responses_match_the_model_after_random_changes(commands, tmp_path):
     with running_mesh(tmp_path, 172) as cluster, Programs(cluster.agent) as mesh:
