@@ -25,4 +25,6 @@ async def report_program(program: GrpcProgram, instance: NodeService, called: st
         tls = ClientTls(server_name, (own.leaf.uri,), alpn=GRPC_ALPN)
         if reason := await probe(address, await make_context(own, tls), tls):
             failures = {address: reason}
-    return ProxyReport(node=node, id=instance.id, state=state, server_ports=ports, endpoints=failures)
+    return ProxyReport(
+        node=node, id=instance.id, state=state, server_ports=ports, endpoints=failures, lacks_route=not meant
+    )

@@ -181,6 +181,7 @@ class ProxyReport(Wire, frozen=True):
     none, None for Envoy's default. `pod_services` are those of a Pod that has several, the main one first.
     `lacks_route`: it is transparent, and has nothing for the `called` service of the query. A gRPC program is
     reported like a proxy, with the `server_ports` for which it has asked for rules, and itself as the endpoint.
+    For it, `lacks_route` means that it has no channel to the `called` service.
     """
 
     endpoints: Annotated[dict[str, str] | None, WIRE_OMIT] = None

@@ -25,6 +25,11 @@ def check_native_callers(call: Call, rows: Rows, cluster: Cluster, findings: Fin
     is_partial = not all(result.has_fault for result in results)
     for result in results:
         findings.merge(result, partly=is_partial)
+    if any(running) and all(report.lacks_route for own in running for report in own):
+        text = (
+            f"{call.source} has no channel to {call.destination} now, so its token and gRPC's limits were not checked"
+        )
+        findings.note("grpc-problem", text)
     is_grpc = any(running) or any(row.service and is_grpc_program(row.service) for row in rows)
     return CallPath(place=locality_of(rows[0]), is_grpc=is_grpc, default_timeout=0 if is_grpc else None)
 

@@ -95,7 +95,9 @@ def _report_unavailable(draft: Draft, service: ServiceRef) -> None:
     for position, problem in enumerate(draft.problems):
         if problem in reasons:
             is_denied = isinstance(classify(problem), AccessDenied)
-            draft.problems[position] = f"{UNREADABLE}{service}" if is_denied else CALLS_FAIL + problem
+            draft.problems[position] = (
+                f"{UNREADABLE}{spelled(service.namespace)}/{service.name}" if is_denied else CALLS_FAIL + problem
+            )
 
 
 def _start(registration: Registration, results: Results) -> Draft:

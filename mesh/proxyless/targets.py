@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 
 from envoy.config.listener.v3 import listener_pb2
 from envoy.extensions.filters.http.fault.v3 import fault_pb2
+from msgspec.structs import replace
 
 from mesh.envoy.http.route_filters import FAULT
 from mesh.envoy.messages import named_config, pack
@@ -14,6 +15,9 @@ from mesh.proxyless.routes import translate_route
 from mesh.requests import Route
 from mesh.snapshot.parts import Snapshot, TcpProxy
 
+_CORE_SKEW = 2.0
+"""grpcio takes one to two seconds off a configured timeout, so with a short one all calls would fail at once."""
+
 
 def translate_target(name: str, peers: Collection[str], library: str, snapshot: Snapshot) -> ListenerResources:
     """Return the resources for a target; the program has the roots of the `peers`."""
@@ -21,9 +25,11 @@ def translate_target(name: str, peers: Collection[str], library: str, snapshot: 
     if not proxies:
         return close_target(name, *snapshot.problems)
     routes = (Route(proxies[0].clusters),) if isinstance(proxies[0], TcpProxy) else snapshot.routes[0].hosts[0].routes
-    return _translate(
-        name, routes, GrpcClusters(snapshot.clusters, snapshot.endpoints, peers, library), snapshot.problems
-    )
+    problems = snapshot.problems
+    if "C-core" in library and any(route.timeout for route in routes):
+        routes = tuple(replace(route, timeout=route.timeout and route.timeout + _CORE_SKEW) for route in routes)
+        problems += ("timeouts may take up to a second longer, as this library measures them inexactly",)
+    return _translate(name, routes, GrpcClusters(snapshot.clusters, snapshot.endpoints, peers, library), problems)
 
 
 def close_target(name: str, *problems: str) -> ListenerResources:

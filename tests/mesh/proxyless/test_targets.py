@@ -133,4 +133,6 @@ async def test_a_typo_and_a_missing_permission_are_reported(world):
             return Unavailable(f"{dependency}: Permission denied") if is_refused else await super().answer(dependency)
 
     assert (await dial(world, "apj")).problems == ("apj has no healthy instance in the mesh",)
-    assert (await dial(Refusing(), "api")).problems == ("calls fail: the token of its command may not read api",)
+    assert (await dial(Refusing(), "api")).problems == (
+        "calls fail: the token of its command may not read default/api",
+    )

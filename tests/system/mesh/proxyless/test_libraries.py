@@ -70,7 +70,7 @@ def test_splits_routes_retries_timeouts_and_faults_hold(mesh, programs, library)
     routes = [
         route({"Service": "go"}, Header=[{"Name": "X-Team", "Regex": "red|blue"}]),
         route({**v1, "NumRetries": 2, "RetryOn": ["unavailable"]}, PathExact="/test.Echo/Flaky", Methods=["POST"]),
-        route({**v1, "RequestTimeout": "200ms"}, PathRegex=".*/Slow"),
+        route({**v1, "RequestTimeout": "800ms"}, PathRegex=".*/(Slow|Quick)"),
         route({"DirectResponse": {"Status": 403}}, PathPrefix="/test.Echo/Closed"),
         route(v2, PathPrefix="/test.Echo/Admin", Header=[{"Name": "x-old", "Exact": "yes", "Invert": True}]),
         route(v1, PathPrefix="/test.Echo/Admin"),
@@ -83,6 +83,7 @@ def test_splits_routes_retries_timeouts_and_faults_hold(mesh, programs, library)
     assert shares.keys() == {"v1", "v2"} and 15 < shares["v2"] < 95, shares
     assert client.count(10, "api", "Flaky") == {"v1": 10}
     assert client.call("api", "Slow") == "DEADLINE_EXCEEDED"
+    client.expect("v1", "api", "Quick")
     assert client.call("api", "Closed") == DENIED
     assert [client.call("api", "Admin", x_old=value) for value in ("no", "yes")] == ["v2", "v1"]
 
