@@ -26,10 +26,10 @@ async def make_context(snapshot: Snapshot, tls: ClientTls) -> ssl.SSLContext | N
         return None
 
 
-async def probe(address: str, context: ssl.SSLContext | None, tls: ClientTls | None) -> str:
+async def probe(address: str, context: ssl.SSLContext | None, tls: ClientTls | None, may_reject: bool = True) -> str:
     """Return why a call cannot reach the proxy at `address:port`; "" if it can. Without a context, only connects.
 
-    A proxy that rejects the caller has responded, and the intentions explain the rest.
+    A proxy that rejects the caller has responded, and the intentions explain the rest; gRPC rejects no handshake.
     """
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
@@ -48,7 +48,7 @@ async def probe(address: str, context: ssl.SSLContext | None, tls: ClientTls | N
     except TimeoutError:
         return NO_RESPONSE
     except ExchangeError as error:
-        return str(error) if "x509" in str(error) or "first record" in str(error) else ""
+        return str(error) if not may_reject or "x509" in str(error) or "first record" in str(error) else ""
     finally:
         connection.abort()
 

@@ -23,7 +23,7 @@ async def report_program(program: GrpcProgram, instance: NodeService, called: st
         address = format_address(instance.address or host, instance.port)
         server_name = naming.service_sni(own.service_ref, own.datacenter, own.trust_domain)
         tls = ClientTls(server_name, (own.leaf.uri,), alpn=GRPC_ALPN)
-        if reason := await probe(address, await make_context(own, tls), tls):
+        if reason := await probe(address, await make_context(own, tls), tls, may_reject=False):
             failures = {address: reason}
     return ProxyReport(
         node=node, id=instance.id, state=state, server_ports=ports, endpoints=failures, lacks_route=not meant

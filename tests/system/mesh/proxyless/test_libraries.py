@@ -150,6 +150,7 @@ def test_a_server_denies_all_while_tokens_are_required(mesh, programs, library):
     assert reason in mesh.explain("go", library)
     mesh.write("service-intentions", library, Sources=sources)
     programs["go"].expect(library, library)
+    until(lambda: f"{library}: works" in mesh.explain("go", library))
 
 
 @contextmanager
