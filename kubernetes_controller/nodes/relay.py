@@ -33,10 +33,11 @@ class XdsRelay:
         self.server_name = server_name
         self.proxies: list[PodProxy] = []
         self._xds_calls: set[client.ClientCall] = set()
+        deferred = partial(DeferredHandler, max_bytes=MAX_MESSAGE_BYTES)  # Envoy's first requests name all it has.
         self._grpc = GrpcServer(
             {
-                XDS_METHOD: partial(DeferredHandler, partial(self._relay, pod_proxies.METHOD)),
-                ACCESS_LOG_METHOD: partial(DeferredHandler, partial(self._relay, ACCESS_LOG_METHOD)),
+                XDS_METHOD: partial(deferred, partial(self._relay, pod_proxies.METHOD)),
+                ACCESS_LOG_METHOD: partial(deferred, partial(self._relay, ACCESS_LOG_METHOD)),
                 traffic_sink.METHOD: coroutine(self._relay_traffic),
             }
         )

@@ -12,16 +12,17 @@ from rpc.grpc.status import CallError, Code
 log = logging.getLogger("lictor.grpc")
 
 MAX_QUEUED = 1000
-"""Messages; together they may have the size of one."""
+"""Messages."""
 
 
 class DeferredHandler:
     """Queues a client's messages for the handler that `create` returns. That may raise CallError."""
 
-    def __init__(self, create: Callable[[Call], Awaitable[Handler]], call: Call) -> None:
+    def __init__(self, create: Callable[[Call], Awaitable[Handler]], call: Call, max_bytes: int = MAX_MESSAGE) -> None:
+        """`max_bytes` limits the queued messages together."""
         self._handler: Handler | None = None
         self._queue: list[bytes] = []
-        self._size = 0
+        self._room = max_bytes
         self._call = call
         self._tasks = Tasks(log)
         self._tasks.run("opening a gRPC call", self._open(create))
@@ -43,8 +44,8 @@ class DeferredHandler:
         if self._handler is not None and not self._queue:
             self._handler.on_message(message)
             return
-        self._size += len(message)
-        if self._size > MAX_MESSAGE or len(self._queue) == MAX_QUEUED:
+        self._room -= len(message)
+        if self._room < 0 or len(self._queue) == MAX_QUEUED:
             raise CallError(Code.RESOURCE_EXHAUSTED, "too many requests before the first response")
         self._queue.append(message)
 
