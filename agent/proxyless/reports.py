@@ -4,6 +4,7 @@ from agent.proxies.handshakes import make_context, probe
 from agent.proxyless.program import GrpcProgram
 from mesh import naming
 from mesh.explain.facts import ProxyReport, ProxyState
+from mesh.policies.rules import port_numbers
 from mesh.services.native import GRPC_ALPN
 from mesh.snapshot.parts import ClientTls
 from model.go.errors import format_address
@@ -20,7 +21,9 @@ async def report_program(program: GrpcProgram, instance: NodeService, called: st
     )
     ports, failures = sorted({item.port for item in meant if item.port is not None}), None
     if ports and host and instance.port and (own := program.credentials) is not None:
-        address = format_address(instance.address or host, instance.port)
+        # An unregistered port may be the default one behind an address translation.
+        port = next((number for number in (instance.port, *port_numbers(instance)) if number in ports), instance.port)
+        address = format_address(instance.address or host, port)
         server_name = naming.service_sni(own.service_ref, own.datacenter, own.trust_domain)
         tls = ClientTls(server_name, (own.leaf.uri,), alpn=GRPC_ALPN)
         if reason := await probe(address, await make_context(own, tls), tls, may_reject=False):

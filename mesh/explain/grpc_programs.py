@@ -7,6 +7,7 @@ from mesh.explain.findings import Findings
 from mesh.explain.instances import Rows
 from mesh.localities import locality_of
 from mesh.naming import service_label
+from mesh.policies.rules import port_numbers
 from mesh.services.native import CALLS_FAIL, DENIES_ALL, HTTP2_PROTOCOLS, UNREADABLE, is_grpc_program
 from mesh.services.ports import find_port_number
 from model.structs.catalog import CheckServiceNode, NodeService
@@ -47,6 +48,8 @@ def check_native_server(
     elif failure := next((item for report in own for item in (report.endpoints or {}).items()), None):
         text = f"{instance.id} completes no TLS handshake at {failure[0]}, where callers dial it: {failure[1]}"
         findings.fault("grpc-no-server", text)
+    elif port not in ports and ports <= set(port_numbers(instance)):
+        findings.fault("grpc-no-server", f"{instance.id} has no xDS server at its port {port}")
     elif port not in ports:
         text = f"{instance.id} is registered at port {port}, but its xDS server is at port {min(ports)}"
         findings.hidden("grpc-no-server", text)

@@ -99,6 +99,15 @@ def test_a_server_at_another_address_than_the_registered_one_is_reported(mesh):
     assert "completes no TLS handshake at 127.0.0.2" in mesh.explain("moved", "moved")
 
 
+def test_a_server_at_a_named_port_is_checked_there(mesh):
+    program = mesh.native("several")
+    ports = [{"Name": "web", "Port": 9, "Default": True}, {"Name": "rpc", "Port": mesh.ports["several"]}]
+    marks = {"Connect": {"Native": True}, "Meta": {"grpc-native": "true"}}
+    mesh.agent.json("PUT", "/v1/agent/service/register", {"Name": "several", "Ports": ports, **marks})
+    program.expect("several", "rpc.port.several.service.consul")
+    assert "has no xDS server at its port 9" in mesh.explain("several", "several")
+
+
 def test_tcp_sidecars_call_a_program_which_is_told_why_it_cannot_call_them(mesh):
     (port,), program = free_ports(1), mesh.native("api")
     mesh.proxied("db", "envoy", {"api": port}).expect("api", port)
