@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.process import free_ports
+from tests.support.runner.retries import report_retry
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
 from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs, shares_commands
@@ -165,9 +166,15 @@ def no_failed_call(programs):
                     failures[f"{time.strftime('%X')} {source} to {name}: {programs[source].error}"] += 1
 
     def renew_channels():
-        number[0] += 1
         for source, name in itertools.product(LIBRARIES, repeat=2):
-            assert programs[source].call(f"{name}:{number[0]}") == name, (source, programs[source].error)
+            program, target = programs[source], f"{name}:{number[0] + 1}"
+            if (result := program.call(target)) != name:
+                # A known limit with an unknown cause; see "New channels" in docs/grpc.md.
+                assert result == UNAVAILABLE, (source, name, program.error)
+                assert "java" in (source, name), (source, name, program.error)
+                report_retry([f"a new gRPC channel from {source} to {name}"], program.error)
+                program.expect(name, target)
+        number[0] += 1
 
     for source, name in itertools.product(LIBRARIES, repeat=2):
         programs[source].expect(name, f"{name}:1")
@@ -183,7 +190,7 @@ def no_failed_call(programs):
     assert not failures, "\n".join(failures)
 
 
-def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, programs):
+def test_no_open_channel_fails_while_the_root_rotates_and_the_agent_restarts(mesh, programs):
     agent = mesh.agent
     with no_failed_call(programs) as renew_channels:
         config = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
