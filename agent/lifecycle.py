@@ -155,6 +155,8 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     stop_at_exit(agent.telemetry.stop)
     await agent.telemetry.start()
     _install_signal_handlers(agent, systemd)  # First, as clients may send signals once a port is open.
+    if config.workload_socket:
+        stop_at_exit(_open_workload_api(agent))
     await _open_ports(agent)
 
     stop_at_exit(agent.watches.stop)
@@ -180,6 +182,21 @@ async def _stop_safely(stop: Callable[[], Awaitable[None]]) -> None:
         await stop()
     except Exception:
         log.exception("cannot stop a part of the agent: part=%s", getattr(stop, "__qualname__", stop))
+
+
+def _open_workload_api(agent: Agent) -> Callable[[], Awaitable[None]]:
+    """Listen for local programs; returns what closes the socket. Raises StartError."""
+    from agent.workload_api.credentials import CredentialSources
+    from agent.workload_api.identities import WorkloadIdentities
+    from agent.workload_api.listener import WorkloadListener
+
+    sources = CredentialSources(agent.delegate, agent.leafs, agent.access.authorizer, agent.config.datacenter)
+    identities = WorkloadIdentities(sources, agent.local, agent.registrations.identities)
+    agent.tokens.on_change.append(identities.refresh)
+    try:
+        return WorkloadListener(Path(agent.config.workload_socket), identities).close
+    except OSError as error:
+        raise StartError(_format_port_error(error, "the Workload API", agent.config.workload_socket)) from None
 
 
 async def _open_ports(agent: Agent) -> None:

@@ -7,9 +7,16 @@ from that peer.
 The CAs of two clusters never share a TLS context, so that neither can vouch for the other's services or interfere with
 its certificates. A handshake that turns out to come from a peer restarts with that peer's context: session tickets
 belong to the context that a handshake began with, and a resumed session does not request a certificate again.
+
+Callers from federated trust domains send no such name. So while there are any, all callers without a name of the mesh
+get a context with their CAs and ours, and without tickets. The verified chain must then lead to a root of the trust
+domain that the certificate names.
 """
 
+import base64
+import functools
 import logging
+import re
 import ssl
 from collections.abc import Sequence
 
@@ -31,6 +38,11 @@ class InboundTlsContexts:
         """The peers that may call, by the server name that their callers request."""
         self._contexts: dict[TrustBundle, ssl.SSLContext] = {}
         """The contexts of peers, made at their first call."""
+        self._domains: dict[str, TrustBundle] = {}
+        """Our own bundle and the federated ones, by trust domain."""
+        self._own_domain = ""
+        self._combined: TrustBundle | None = None
+        """The roots of all these, if any is federated."""
         self._parameters: tuple[Leaf, Sequence[str], TlsVersions] = Leaf("", "", 0.0), (), TlsVersions()
 
     def update(
@@ -54,18 +66,25 @@ class InboundTlsContexts:
         self._peers = {
             naming.peered_sni(snapshot.service_ref, bundle.peer, snapshot.trust_domain).lower(): bundle
             for bundle in snapshot.trust
-            if bundle.peer in allowed_peers
+            if bundle.peer in allowed_peers and not naming.is_federated(bundle.peer)
         }
+        federated = [item for item in snapshot.trust if item.peer in allowed_peers and naming.is_federated(item.peer)]
+        self._domains = {bundle.trust_domain.lower(): bundle for bundle in (*federated, snapshot.trust[0])}
+        roots = tuple(root for bundle in (snapshot.trust[0], *federated) for root in bundle.roots)
+        self._combined = TrustBundle("", roots, naming.federated_peer("*")) if federated else None
+        self._own_domain = snapshot.trust[0].trust_domain.lower()
         parameters = snapshot.leaf, protocols, versions
+        used = {*self._peers.values(), self._combined}
         contexts = self._contexts if parameters == self._parameters else {}
-        self._contexts = {bundle: contexts[bundle] for bundle in self._peers.values() if bundle in contexts}
+        self._contexts = {bundle: context for bundle, context in contexts.items() if bundle in used}
         self._parameters = parameters
         self.local_context = local_context
-        local_context.sni_callback = self._select_context if self._peers else None
+        local_context.sni_callback = self._select_context if self._peers or federated else None
 
     def _select_context(self, connection: ssl.SSLObject, server_name: str | None, _: ssl.SSLContext) -> int | None:
         """Select the context by the server name in a caller's ClientHello; OpenSSL calls this."""
-        peer = self._peers.get((server_name or "").lower())
+        name = (server_name or "").lower()
+        peer = self._peers.get(name) if name.endswith(f".{self._own_domain}") else self._combined
         context = self._context_for(peer) if peer is not None else None
         if context is None:
             return None
@@ -80,7 +99,18 @@ class InboundTlsContexts:
             except (ssl.SSLError, ValueError) as error:
                 log.error("cannot use the CA certificates of a peer: peer=%s error=%s", peer.peer, error)
                 return None
+            if peer == self._combined:
+                self._contexts[peer].num_tickets = 0
+                self._contexts[peer].options |= ssl.OP_NO_TICKET
         return self._contexts[peer]
+
+    def find_issuer(self, uris: Sequence[str], chain: frozenset[bytes]) -> TrustBundle:
+        """Return the bundle that vouches for a caller of the combined context. Raises ssl.SSLError."""
+        domain, path = naming.split_spiffe_id(uris[0]) if len(uris) == 1 else ("", "")
+        bundle = self._domains.get(domain if path else "") or self._domains[self._own_domain]
+        if chain.isdisjoint(_decode_roots(bundle)):
+            raise ssl.SSLError(ssl.SSL_ERROR_SSL, "the certificate must have one SPIFFE ID, in its CA's trust domain")
+        return bundle
 
     def find_peer(self, context: ssl.SSLContext) -> TrustBundle | None:
         """Return the peer whose CAs a context trusts."""
@@ -115,3 +145,12 @@ class InboundTls(Tls):
             super().do_handshake(hello)
         if self._outgoing.pending:
             self._client_hello = None
+        if self.is_open and self.peer is not None and naming.is_federated(self.peer.peer):
+            self.is_open = False  # Unless the check passes.
+            issuer = self._contexts.find_issuer(identity.peer_uris(self.object.getpeercert()), self.verified_chain())
+            self.is_open, self.peer = True, issuer if issuer.peer else None
+
+
+@functools.lru_cache(64)
+def _decode_roots(bundle: TrustBundle) -> frozenset[bytes]:
+    return frozenset(map(base64.b64decode, re.findall("BEGIN CERTIFICATE-----([^-]+)", "".join(bundle.roots))))

@@ -21,7 +21,7 @@ from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from connect_proxy.traffic import Outcome, Series
 from eventloop.tasks import Tasks
 from mesh.intentions import PLAIN_CALLERS
-from mesh.naming import account_in
+from mesh.naming import account_in, is_federated
 from mesh.policies.authorization import Authorization
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from model.go.errors import accept_text, format_address, system_text
@@ -263,7 +263,7 @@ class ProxyListener:
         peer, domain, mesh = "", authorization.trust_domain, "this mesh"
         if caller.peer is not None:  # A peer's CAs may only vouch for that peer's services.
             peer, domain, mesh = caller.peer.peer, caller.peer.trust_domain, f"the peer {caller.peer.peer}"
-        service = identity.peer_service(caller.uris, domain)
+        service = caller.uris[0] if is_federated(peer) else identity.peer_service(caller.uris, domain)
         if service is None:
             state.counters["refused"] += 1
             log.warning(
@@ -301,7 +301,7 @@ class ProxyListener:
                 downstream.abort()
 
     def _authorization_for(self, source: CallerIdentity) -> Authorization | None:
-        proxy = self._select_chain(Caller(source.address, [source.identity.uri], source.protocol)).proxy
+        proxy = self._select_chain(Caller(source.address, [str(source)], source.protocol)).proxy
         return proxy.authorization if isinstance(proxy, TcpProxy) else None
 
     @property

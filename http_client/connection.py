@@ -120,6 +120,17 @@ class Connection(asyncio.Protocol):
         if transport is None:
             raise ExchangeError("EOF")
         self._transport = transport
+        self.check_uri(tls)
+
+    def check_uri(self, tls: Tls) -> None:
+        """Close the connection, and raise ExchangeError, unless the server has the URI that is required."""
+        if tls.uri:
+            names = (self._transport.get_extra_info("peercert") or {}).get("subjectAltName", ())
+            if (uris := [name for kind, name in names if kind == "URI"]) != [tls.uri]:
+                self.abort()
+                raise ExchangeError(
+                    f"the server's certificate is for {', '.join(uris)[:300] or 'no URI'}, not {tls.uri}"
+                )
 
     def close(self) -> None:
         """Close the connection. Unsent data is dropped: the server may never read it."""
@@ -200,6 +211,8 @@ async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) ->
             connection = await open_connection(asyncio.get_running_loop().create_connection, **target, **tls_options)
     except (OSError, ValueError) as error:  # An invalid server name is a ValueError.
         raise ExchangeError(dial_text("tcp", await describe_address(host, port, error), error)) from None
+    if tls is not None:
+        connection.check_uri(tls)
     connection.keep_alive()
     return connection
 

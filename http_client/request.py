@@ -34,6 +34,8 @@ class Tls(NamedTuple):
 
     context: ssl.SSLContext
     server_name: str = ""
+    uri: str = ""
+    """If it is set, `http_client.connection` requires it as the certificate's only URI."""
 
 
 class Request(NamedTuple):

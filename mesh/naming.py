@@ -178,6 +178,31 @@ def parse_identity(uri: str) -> Identity:
     raise SpiffeError(f"SPIFFE ID is not in the expected format: {uri}")
 
 
+_TRUST_DOMAIN = re.compile(r"[a-z0-9._-]{1,255}")
+_STANDARD_ID = re.compile(rf"spiffe://({_TRUST_DOMAIN.pattern})((?:/(?!\.\.?(?:/|$))[\w.-]+)*)", re.ASCII)
+
+
+def is_trust_domain(name: str) -> bool:
+    """Return whether SPIFFE's standard allows a name."""
+    return bool(_TRUST_DOMAIN.fullmatch(name))
+
+
+def split_spiffe_id(uri: str) -> tuple[str, str]:
+    """Return the trust domain and the path of any ID that SPIFFE's standard allows; both are "" for other text."""
+    match = _STANDARD_ID.fullmatch(uri) if len(uri) <= MAX_URI else None
+    return (match[1], match[2]) if match else ("", "")
+
+
+def federated_peer(trust_domain: str) -> str:
+    """Return what stands for a federated trust domain where callers are told apart by their peers' names."""
+    return CaIdentity(trust_domain).uri
+
+
+def is_federated(peer: str) -> bool:
+    """Return whether a name is a `federated_peer`, which that of a real peer cannot be."""
+    return peer.startswith("spiffe://")
+
+
 def service_uri(service: ServiceRef, datacenter: str, trust_domain: str) -> str:
     """Return the SPIFFE ID of a service."""
     return ServiceIdentity(trust_domain, spelled(service.namespace), datacenter, service.name).uri

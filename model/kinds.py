@@ -33,6 +33,7 @@ class EntryKind(_Text):
     FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
     RATE_LIMIT = "rate-limit"
     SAMENESS_GROUP = "sameness-group"
+    TRUST_DOMAIN = "trust-domain"
     WORKLOAD_POLICY = "workload-policy"
 
 
@@ -47,7 +48,7 @@ LINKING_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
 SHARED_KINDS = frozenset(
     (
         *(EntryKind.PROXY_DEFAULTS, EntryKind.MESH, EntryKind.EXPORTED_SERVICES),
-        *(EntryKind.JWT_PROVIDER, EntryKind.RATE_LIMIT, EntryKind.SAMENESS_GROUP),
+        *(EntryKind.JWT_PROVIDER, EntryKind.RATE_LIMIT, EntryKind.SAMENESS_GROUP, EntryKind.TRUST_DOMAIN),
     )
 )
 """The entries that exist only in the namespace `default`, and apply to all."""

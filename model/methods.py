@@ -137,7 +137,21 @@ from model.structs.config_rpc import (
     ServiceConfigRequest,
     ServiceConfigResponse,
 )
-from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
+from model.structs.connect import (
+    CAConfiguration,
+    CARequest,
+    CASignRequest,
+    IndexedCARoots,
+    IndexedJWTKeys,
+    IndexedSpiffeBundle,
+    IndexedSpiffeBundles,
+    IndexedTrustDomains,
+    IssuedCert,
+    JWTKeyRequest,
+    JWTKeyStatus,
+    JWTSignRequest,
+    SignedResponse,
+)
 from model.structs.coordinate import CoordinateUpdateRequest, DatacenterMap, IndexedCoordinates
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from model.structs.intentions import (
@@ -319,11 +333,18 @@ METHODS: dict[str, Method] = {
         Method("ConfigEntry.ListAll", ConfigEntryListAllRequest, IndexedGenericConfigEntries),
         Method("ConfigEntry.ListDocuments", ConfigEntryListAllRequest, IndexedConfigDocuments),
         Method("ConfigEntry.ResolveServiceConfig", ServiceConfigRequest, ServiceConfigResponse),
+        Method("ConnectCA.Bundle", DCSpecificRequest, IndexedSpiffeBundle),
         Method("ConnectCA.ConfigurationGet", DCSpecificRequest, CAConfiguration),
         Method("ConnectCA.ConfigurationSet", CARequest, Any),
+        Method("ConnectCA.CreateJWTKey", JWTKeyRequest, Any),
+        Method("ConnectCA.FederatedBundles", DCSpecificRequest, IndexedSpiffeBundles),
+        Method("ConnectCA.JWTKeys", DCSpecificRequest, IndexedJWTKeys),
         Method("ConnectCA.Roots", DCSpecificRequest, IndexedCARoots),
+        Method("ConnectCA.RotateJWTKey", JWTKeyRequest, JWTKeyStatus),
         Method("ConnectCA.Sign", CASignRequest, IssuedCert),
         Method("ConnectCA.SignIntermediate", CASignRequest, str),
+        Method("ConnectCA.SignJWT", JWTSignRequest, str),
+        Method("ConnectCA.TrustDomains", DCSpecificRequest, IndexedTrustDomains),
         Method("FederationState.Apply", FederationStateRequest, bool),
         Method("FederationState.Get", FederationStateQuery, FederationStateResponse),
         Method("FederationState.List", DCSpecificRequest, IndexedFederationStates),

@@ -21,6 +21,7 @@ IP_PKTINFO = 8 if _IS_LINUX else 26  # Python has the constant only from 3.12 on
 HAS_ABSTRACT_SOCKETS = hasattr(socket, "SO_PEERCRED")
 """Whether Unix sockets can have names outside the file system, and `peer_uid` works."""
 
+_SO_PEERPIDFD = 77
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 # On macOS, CLOCK_MONOTONIC counts the time of a suspend, and `time.monotonic` does not.
 _BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -108,8 +109,19 @@ def peer_uid(connection: socket.socket) -> int | None:
     """Return the user at the other end of a Unix socket; None without `HAS_ABSTRACT_SOCKETS`."""
     if not hasattr(socket, "SO_PEERCRED"):
         return None
-    _, uid, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
-    return int(uid)
+    return _peer_credentials(connection)[1]
+
+
+def open_peer_process(connection: socket.socket) -> tuple[int, int]:
+    """Return the ID of the process that has connected, and a descriptor that is readable once that has ended.
+
+    Needs `HAS_ABSTRACT_SOCKETS`. Raises OSError, with ENOPROTOOPT before Linux 6.5.
+    """
+    return _peer_credentials(connection)[0], connection.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
+
+
+def _peer_credentials(connection: socket.socket) -> tuple[int, ...]:
+    return struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII")))
 
 
 def end_with_parent() -> Callable[[], object] | None:

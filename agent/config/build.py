@@ -101,6 +101,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         log_level=read.string("log_level", "DEBUG" if dev else "INFO").upper(),
         log_json=read.flag("log_json"),
         log_to=sections.read_log_file(read),
+        workload_socket=sections.read_workload_socket(read.section("workload_api")),
         traffic_stats=sections.read_traffic_stats(read.section("traffic_stats")),
         audit_sinks=sections.read_audit_sinks(read.section("audit")),
         raft=sections.read_raft_limits(read),

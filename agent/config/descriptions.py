@@ -221,7 +221,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "connect.ca_config": (
         {},
         "Settings of a new cluster's CA; change them later with `connect ca set-config`. For Vault, see [its "
-        "settings](vault.md#settings).",
+        "settings](vault.md#settings). `jwt_issuer` is for [JWT-SVIDs](spiffe.md#log-in-to-vault-or-a-cloud).",
     ),
     "connect.ca_provider": ("consul", "`consul` or `vault`; `aws-pca` is rejected."),
     "connect.enable_mesh_gateway_wan_federation": (
@@ -607,6 +607,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "watches.tag": ([], "Tags that instances must have, for the type `service`."),
     "watches.token": (None, "Token for the query."),
     "watches.type": (None, "`key`, `keyprefix`, `services`, `nodes`, `service`, `checks` or `event`."),
+    "workload_api.socket": (None, "Path of a socket for [SPIFFE's Workload API](spiffe.md), open to all local users."),
     "xds.update_max_per_second": (None, "Envoys receive every change immediately."),
 }
 """Each key's default (None if it has none) and its description."""

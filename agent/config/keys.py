@@ -22,7 +22,7 @@ SUPPORTED = frozenset(
         *("enable_syslog", "log_rotate_bytes", "log_rotate_duration", "log_rotate_max_files", "pid_file"),
         *("raft_snapshot_interval", "raft_snapshot_threshold", "raft_trailing_logs", "rpc", "server_rejoin_age_max"),
         *("syslog_facility", "tagged_addresses", "telemetry", "translate_wan_addrs", "ui_dir"),
-        *("remember_servers", "traffic_stats", "use_consul_data", "use_streaming_backend", "watches"),
+        *("remember_servers", "traffic_stats", "use_consul_data", "use_streaming_backend", "watches", "workload_api"),
         *("ca_file", "ca_path", "cert_file", "key_file", "tls", "tls_cipher_suites", "tls_min_version"),
         *("tls_prefer_server_cipher_suites", "unix_sockets", "verify_incoming", "verify_incoming_https"),
         *("verify_incoming_rpc", "verify_outgoing", "verify_server_hostname"),

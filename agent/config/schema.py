@@ -147,6 +147,7 @@ _NESTED_STANZAS: dict[str, KeyContent] = {
             "static": {**dict.fromkeys(_JWT, LEAF), "claim_mappings": FREE, "list_claim_mappings": FREE},
         },
     },
+    "workload_api": {"socket": LEAF},
     "traffic_stats": {"enabled": LEAF, "max_memory_mb": LEAF},
     "audit": {"enabled": LEAF, "rpc_enabled": LEAF, "sink": MapOf(dict.fromkeys(_AUDIT_SINK, LEAF))},
     "auto_encrypt": dict.fromkeys(("allow_tls", "dns_san", "ip_san", "tls"), LEAF),

@@ -319,6 +319,7 @@ class Config(msgspec.Struct, frozen=True):
     log_level: str = "INFO"
     log_json: bool = False
     log_to: LogFile = LogFile()
+    workload_socket: str = ""
     traffic_stats: TrafficStats = TrafficStats()
     audit_sinks: list[AuditSink] = []
     """Where each request of the HTTP API is recorded; empty without an audit log."""

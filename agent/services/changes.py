@@ -15,7 +15,7 @@ from eventloop.threads import run_detached
 from model.durable_files import StorageError
 from model.go.errors import system_text
 from model.scoped_ids import ScopedID, owner_key
-from model.structs.catalog import CheckType, HealthCheck, NodeService
+from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
 
 log = logging.getLogger("lictor.agent")
 
@@ -34,6 +34,8 @@ class Change:
     removed_checks: list[ScopedID] = field(default_factory=list)
     from_files: bool = False
     """Whether the added entries are the complete set from the configuration files. They replace stored ones."""
+    identities: dict[ScopedID, IdentitySelector | None] = field(default_factory=dict)
+    """Those of the `services`."""
 
     def to_files(self, store: RegistrationStore) -> FileUpdate:
         """Return the update of the stored files.
@@ -48,8 +50,8 @@ class Change:
         else:
             for check, definition, token in self.checks.values():
                 update |= store.encode_check(check, definition, token)
-            for service, token in self.services.values():
-                update |= store.encode_service(service, token)
+            for key, (service, token) in self.services.items():
+                update |= store.encode_service(service, token, self.identities.get(key))
         return update | store.removal("services", removed_services) | store.removal("checks", removed_checks)
 
 

@@ -29,7 +29,7 @@ from model.go.json import JsonError, decode_json, encode_json
 from model.kinds import CHECK_STATUSES, CRITICAL
 from model.namespaces import Stored, is_valid_name, stored
 from model.scoped_ids import ScopedID, check_key, service_key
-from model.structs.catalog import CheckType, HealthCheck, NodeService
+from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
 
 log = logging.getLogger("lictor.agent")
 
@@ -60,10 +60,14 @@ class RegistrationStore:
         """Whether anything is stored."""
         return self._directory is not None
 
-    def encode_service(self, service: NodeService, token: str = "") -> FileUpdate:
+    def encode_service(
+        self, service: NodeService, token: str = "", identity: IdentitySelector | None = None
+    ) -> FileUpdate:
         """Return the update that stores a service, and the token that it was registered with."""
         sidecar = service.locally_registered_as_sidecar
         body = {"Service": service, "LocallyRegisteredAsSidecar": sidecar, "Token": token, "Source": _API_SOURCE}
+        if identity is not None:
+            body["Identity"] = identity
         path = self._path("services", service_key(service))
         return {path: _encode(body)} if path is not None else {}
 
@@ -117,8 +121,8 @@ class RegistrationStore:
         except OSError:
             return True
 
-    def load_services(self) -> list[tuple[NodeService, str]]:
-        """Return the stored services with their tokens."""
+    def load_services(self) -> list[tuple[NodeService, str, IdentitySelector | None]]:
+        """Return the stored services with their tokens and identities."""
         services = []
         for namespace, path, raw in self._read_files("services"):
             try:
@@ -129,13 +133,15 @@ class RegistrationStore:
                 service = decode_json(NodeService, msgspec.json.encode(raw_service))
                 if not service.id:
                     raise JsonError("it has no ID")
+                selector = body.get("Identity")
+                identity = decode_json(IdentitySelector, msgspec.json.encode(selector)) if selector else None
             except (JsonError, msgspec.DecodeError) as error:
                 log.error("cannot load a service: file=%s error=%s", path, error)
                 continue
             sidecar = bool(body.get("LocallyRegisteredAsSidecar"))
             service = msgspec.structs.replace(service, locally_registered_as_sidecar=sidecar, namespace=namespace)
             _rename_legacy_file(path, service.id)
-            services.append((service, _read_token(body)))
+            services.append((service, _read_token(body), identity))
         return services
 
     def load_checks(self) -> list[tuple[HealthCheck, CheckType | None, str]]:

@@ -37,7 +37,7 @@ from model.go.durations import SECOND
 from model.kinds import CRITICAL, NODE_MAINTENANCE, PASSING, PROXY_KINDS, SERVICE_MAINTENANCE
 from model.namespaces import Stored
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
-from model.structs.catalog import CheckType, HealthCheck, NodeService
+from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller
 
@@ -79,6 +79,8 @@ class Registrations:
         self._config = config
         self._caller = caller
         self.local = local
+        self.identities: dict[ScopedID, IdentitySelector] = {}
+        """Of the services that have one; it is up to date when `local` announces their change."""
         self._store = RegistrationStore(directory)
         self._queue = ChangeQueue(self._store, self._apply)
         surroundings = AliasContext(local, (config.node_name, node_id), config.datacenter, caller)
@@ -148,8 +150,8 @@ class Registrations:
     def _load(self) -> None:
         self._store.discard_temporary_files()
         tokens = {}
-        for service, token in self._store.load_services():
-            self.local.put_service(service, token)
+        for service, token, identity in self._store.load_services():
+            self._put_service(service, token, identity)
             tokens[service_key(service)] = token
         from_files = self._plan_files(self._config)
         self._apply(from_files)
@@ -233,6 +235,7 @@ class Registrations:
         for key in (*change.services, *change.removed_services):
             if key in local.registered:
                 undo.services[key] = local.registered[key], service_tokens.get(key, "")
+                undo.identities[key] = self.identities.get(key)
             else:
                 undo.removed_services.append(key)
         for key in (*change.checks, *change.removed_checks):
@@ -246,7 +249,7 @@ class Registrations:
         """Take back a change with its `plan_undo`, unless a later one has replaced or removed one of its services."""
         if any(self.local.registered.get(key) is not service for key, (service, _) in change.services.items()):
             return Change()
-        revert = Change(undo.services, undo.checks, undo.removed_services)
+        revert = Change(undo.services, undo.checks, undo.removed_services, identities=undo.identities)
         self._remove_checks_of(revert, undo.removed_services)
         added = (key for key in undo.removed_checks if key in self.local.checks)
         revert.removed_checks = list(dict.fromkeys([*revert.removed_checks, *added]))
@@ -353,15 +356,24 @@ class Registrations:
             self.local.checks_from_files = set(change.checks)
         for check_id in change.removed_checks:
             self._remove_check(check_id)
-        for service, token in change.services.values():
-            self.local.put_service(service, token)
+        for service_id, (service, token) in change.services.items():
+            self._put_service(service, token, change.identities.get(service_id))
         for check, definition, token in change.checks.values():
             if definition is None:
                 self.local.put_check(check, None, token)
             else:
                 self._put_check(check, definition, token, change.from_files)
         for service_id in change.removed_services:
+            self.identities.pop(service_id, None)
             self.local.remove_service(service_id)
+
+    def _put_service(self, service: NodeService, token: str, identity: IdentitySelector | None) -> None:
+        earlier = self.identities.pop(key := service_key(service), None)
+        if identity is not None:
+            self.identities[key] = identity
+            if earlier is None and not self._config.workload_socket:
+                log.warning("A service's identity has no effect without workload_api.socket: service=%s", key)
+        self.local.put_service(service, token)
 
     def _put_check(self, check: HealthCheck, definition: CheckType, token: str, from_file: bool = False) -> None:
         """Add or replace a check and run it.
@@ -519,5 +531,6 @@ class Registrations:
 def _add_parts(change: Change, parts: Iterable[ExpandedService], token: str) -> None:
     for part in parts:
         change.services[service_key(part.service)] = part.service, token
+        change.identities[service_key(part.service)] = part.identity
         for check, definition in part.checks:
             change.checks[check_key(check)] = check, definition, token

@@ -27,6 +27,7 @@ WRITE_ORDER = (
     EntryKind.MESH,
     EntryKind.JWT_PROVIDER,
     EntryKind.SAMENESS_GROUP,
+    EntryKind.TRUST_DOMAIN,
     EntryKind.SERVICE_DEFAULTS,
     EntryKind.SERVICE_RESOLVER,
     EntryKind.SERVICE_SPLITTER,

@@ -18,6 +18,7 @@ EXEMPT_METHODS = frozenset(
         # Agents use these to keep their health and services up to date, and sessions alive.
         *("Catalog.Register", "Catalog.Deregister", "Catalog.NodeServiceList", "Health.NodeChecks", "Session.Renew"),
         *("AutoEncrypt.Sign", "ConnectCA.Roots", "ConnectCA.Sign", "Coordinate.Update"),
+        *("ConnectCA.Bundle", "ConnectCA.FederatedBundles"),
         # Operators need these to see what happens, and to change limits.
         *("ACL.TokenRead", "Operator.Load", "Operator.RaftGetConfiguration"),
         *("Status.AppliedIndex", "Status.Leader", "Status.Peers", "Status.Ping", "Status.RaftStats"),

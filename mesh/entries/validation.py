@@ -69,6 +69,10 @@ def normalize_entry(entry: Any, has_namespaces: bool = False) -> Any:
         return traffic.normalize_resolver(entry, has_namespaces)
     if isinstance(entry, config_entries.ExportedServicesConfigEntry):
         return defaults.normalize_exported_services(entry, has_namespaces)
+    if isinstance(entry, config_entries.TrustDomainConfigEntry):
+        from mesh.entries.trust_domains import normalize_trust_domain  # Few clusters need its libraries.
+
+        return normalize_trust_domain(entry)
     return _NORMALIZERS[type(entry)](entry)
 
 

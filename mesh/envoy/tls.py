@@ -14,6 +14,7 @@ from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tl
 from mesh.entries.tls import SUITES
 from mesh.envoy.messages import ADS, Message, extension_config, named_config
 from mesh.envoy.system_roots import read_system_roots
+from mesh.naming import is_federated
 from mesh.snapshot.parts import ClientTls, Cluster, ServerTls, Snapshot, TlsVersions, TrustBundle
 
 LEAF = "leaf"
@@ -160,7 +161,7 @@ def list_secrets(snapshot: Snapshot, clusters: Iterable[Cluster]) -> Iterator[Me
     local_bundle = bundles[""]
     yield secret_pb2.Secret(name=ROOTS, validation_context={"trusted_ca": _inline_source("".join(local_bundle.roots))})
     for peer, bundle in bundles.items():
-        if peer:
+        if peer and not is_federated(peer):
             trusted = {"trusted_ca": _inline_source("".join(bundle.roots))}
             yield secret_pb2.Secret(name=roots_name((peer,)), validation_context=trusted)
     callers = {

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from mesh.naming import federated_peer
 from mesh.policies.conditions import PATH, PATH_REGEX
 from mesh.requests import JwtRequirement, Part, RequestMatch
 from model.namespaces import DEFAULT_NAMESPACE, Spelled, Stored
@@ -114,6 +115,8 @@ class Authorization(Part, frozen=True):
     foreign: bool = False
     audit_rules: tuple[Rule, ...] | None = None
     """What the `rules` would be if the intentions in audit mode were enforced; None without such intentions."""
+    federated: tuple[str, ...] = ()
+    """Further trust domains whose callers may connect; see `mesh.policies.federation`."""
 
     def enforce_audited(self) -> "Authorization":
         """Return the authorization as it would be if the intentions in audit mode were enforced."""
@@ -124,12 +127,17 @@ class Authorization(Part, frozen=True):
     def enforce_dry_runs(self) -> "Authorization":
         """Return only the policies in a dry run, enforced: as in Istio, they are evaluated by themselves."""
         enforced = (replace(item, dry_run=False, is_fallback=False) for item in self.policies if item.dry_run)
-        return replace(self, rules=(), default_allow=True, policies=tuple(enforced), audit_rules=None)
+        return replace(self, rules=(), default_allow=True, policies=tuple(enforced), audit_rules=None, federated=())
+
+    @property
+    def remotes(self) -> tuple[tuple[str, str], ...]:
+        """The peers, and the federated trust domains in the same form."""
+        return *self.peers, *((federated_peer(domain), domain) for domain in self.federated)
 
     @property
     def trust_domains(self) -> tuple[str, ...]:
-        """This cluster's, and those of the peers."""
-        return self.trust_domain, *(domain for _, domain in self.peers)
+        """This cluster's, and those of the `remotes`."""
+        return self.trust_domain, *(domain for _, domain in self.remotes)
 
     @property
     def has_policies(self) -> bool:

@@ -8,12 +8,13 @@ from typing import NamedTuple
 import msgspec
 
 from mesh.computed_headers import parse_pattern
-from mesh.intentions import WILDCARD, covers, find_intention
+from mesh.intentions import EVERY_SERVICE, WILDCARD, covers, find_intention
+from mesh.naming import federated_peer, is_federated
 from mesh.policies import conditions as keys
 from mesh.policies.authorization import Authorization
 from mesh.policies.decision import INTENTIONS, Atom, Decision, HasValue, IsApproved, IsFrom, IsRequest, decide
 from mesh.policies.formulas import Formula, Term, any_of
-from mesh.policies.identities import matches, matches_name, matches_peer, name_patterns
+from mesh.policies.identities import matches, matches_name, matches_peer, may_match_domain, name_patterns
 from mesh.requests import JwtRequirement, RequestMatch
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE
 from model.budget import charge
@@ -38,6 +39,8 @@ class CallFacts(NamedTuple):
     attributes: Mapping[str, str] = {}
     headers: Mapping[str, str] | None = None
     has_token: bool | None = None
+    principal: str | None = None
+    """Only for a caller from a federated trust domain."""
 
     def decide(self, authorization: Authorization, is_http: bool = False) -> Decision:
         """Decide about the call. Of many intentions, only the first for its source is evaluated."""
@@ -96,6 +99,10 @@ class CallFacts(NamedTuple):
     def _matches_identity(self, attribute: str, value: str) -> bool | None:
         if (source := self.source) is None:
             return None
+        if is_federated(self.peer) and attribute == keys.PRINCIPAL and value != WILDCARD:
+            if self.principal is not None:
+                return matches(parse_pattern(value), self.principal)
+            return None if may_match_domain(value, self.peer_domain or "") else False
         if self.peer:
             is_unknown = attribute == keys.TRUST_DOMAIN and self.peer_domain is None
             return None if is_unknown else matches_peer(attribute, value, self.peer_domain or "")
@@ -113,6 +120,11 @@ def call_from(source: ServiceRef, instance: NodeService) -> CallFacts:
     """Return a call from an instance or its proxy. That of a Pod has the Pod's account."""
     namespace, account = ((instance.meta or {}).get(key) for key in (KUBERNETES_NAMESPACE, ACCOUNT))
     return CallFacts(source, f"{namespace}/{account}" if namespace and account else "")
+
+
+def federated_call(trust_domain: str, path: str) -> CallFacts:
+    """Return a call with a certificate from a federated trust domain."""
+    return CallFacts(EVERY_SERVICE, "", federated_peer(trust_domain), trust_domain, principal=trust_domain + path)
 
 
 def _matches_text(attribute: str, value: str, actual: str) -> bool | None:

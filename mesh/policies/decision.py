@@ -4,6 +4,7 @@
 2. If allow policies select the port, the call needs one of them, or an intention that names its caller. An intention
    for exactly this destination that denies the caller overrides them.
 3. Otherwise the first intention for the caller decides, and then the default.
+4. A caller from a federated trust domain also needs an allow policy that names it.
 
 The result is a formula over *atoms*, the simplest statements about a call. A `Facts` function says what each is worth:
 true or false if that is known, else a term of its own, such as a matcher of Envoy.
@@ -13,14 +14,16 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from mesh.intentions import EVERY_SERVICE, WILDCARD, covering_sides, covers, source_side
+from mesh.naming import federated_peer
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import HTTP_KEYS, IDENTITY_KEYS, PORT, TOKEN_KEYS, is_known
+from mesh.policies.federation import narrow_to_named
 from mesh.policies.formulas import Formula, all_of, any_of, assume, negate
 from mesh.requests import JwtRequirement, Part, RequestMatch
 from model.budget import charge
 from model.structs.catalog import ServiceRef
 
-INTENTIONS, NO_ALLOWANCE = "intentions", "no-allow-policy-matches"
+INTENTIONS, NO_ALLOWANCE, NOT_NAMED = "intentions", "no-allow-policy-matches", "no-policy-names-the-caller"
 """The reasons for denials other than by a policy, whose name has a slash."""
 _DEFAULT_SERVICES = ServiceRef(WILDCARD)
 
@@ -101,7 +104,8 @@ def decide(authorization: Authorization, is_http: bool, facts: Facts) -> Decisio
             is_approved = policy.action == "custom" and facts(IsApproved(policy))
             denials.append((policy.name, all_of((negate(is_approved), evaluator.matches_policy(policy)))))
 
-    is_restricted, grants = evaluator.find_grants([policy for policy in enforced if policy.action == "allow"])
+    allowing = [policy for policy in enforced if policy.action == "allow"]
+    is_restricted, grants = evaluator.find_grants(allowing)
     is_forbidden, is_named = (False, False) if is_restricted is False else evaluator.find_overrides()
     is_refused = is_restricted is not True and evaluator.intentions_deny()
     is_granted = any_of(condition for _, condition in grants)
@@ -109,6 +113,8 @@ def decide(authorization: Authorization, is_http: bool, facts: Facts) -> Decisio
         (INTENTIONS, any_of((all_of((is_restricted, is_forbidden)), all_of((negate(is_restricted), is_refused))))),
         (NO_ALLOWANCE, all_of((is_restricted, negate(is_granted), negate(is_named)))),
     )
+    if authorization.federated and not authorization.plain:
+        denials.append((NOT_NAMED, evaluator.is_unnamed_foreigner(allowing)))
     if authorization.policies and not authorization.port:
         denials = [(reason, assume(condition, True)) for reason, condition in denials]
     return Decision([denial for denial in denials if denial[1] is not False], is_restricted, grants)
@@ -133,6 +139,14 @@ class Evaluator(NamedTuple):
                 grants.append((policy, all_of((negate(is_restricted), self.matches_policy(policy)))))
                 is_restricted = any_of((is_restricted, self.selects_port(policy)))
         return is_restricted, grants
+
+    def is_unnamed_foreigner(self, policies: Sequence[Policy]) -> Formula:
+        """Return whether the caller is from a federated trust domain, and no allow policy admits it by its name."""
+        domains = self.authorization.federated
+        if (is_federated := any_of(self.facts(IsFrom(federated_peer(domain))) for domain in domains)) is False:
+            return False
+        _, grants = self.find_grants([narrow_to_named(policy, domains) for policy in policies])
+        return all_of((is_federated, negate(any_of(condition for _, condition in grants))))
 
     def selects_port(self, policy: Policy) -> Formula:
         """Return whether a policy is about the port."""

@@ -86,6 +86,12 @@ def matches_peer(attribute: str, value: str, trust_domain: str) -> bool:
     return (attribute, value) == (keys.PRINCIPAL, "*")
 
 
+def may_match_domain(principal: str, trust_domain: str) -> bool:
+    """Return whether a value may match some principals of a federated trust domain."""
+    (kind, text), start = parse_pattern(principal), f"{trust_domain}/"
+    return kind in ("any", "suffix") or text.startswith(start) or (kind == "prefix" and start.startswith(text))
+
+
 def matches(pattern: Pattern, text: str) -> bool:
     """Return whether a string matches a pattern."""
     if pattern.kind == "prefix":

@@ -14,6 +14,7 @@ import msgspec
 
 from mesh.computed_headers import parse_pattern
 from mesh.intentions import EVERY_SERVICE, WILDCARD, IntentionIndex, covers, source_side
+from mesh.naming import is_federated
 from mesh.policies import conditions as keys
 from mesh.policies.authorization import Authorization, JwtProvider, Rule
 from mesh.policies.calls import CallFacts
@@ -59,7 +60,7 @@ def may_revoke(earlier: Authorization, was_http: bool, later: Authorization, is_
 
 def _list_callers(earlier: Authorization, later: Authorization) -> Iterator[tuple[str, ServiceRef]]:
     """Yield each kind of caller that could connect before, by peer; a wildcard is for those that no intention names."""
-    peers = {"", *dict(earlier.peers)}
+    peers = {"", *dict(earlier.remotes)}
     callers = {(peer, side) for peer in peers for side in (ServiceRef(WILDCARD), EVERY_SERVICE)}
     callers.update((rule.source_peer, source_side(rule)) for rule in (*earlier.rules, *later.rules))
     for peer, caller in callers:
@@ -74,7 +75,7 @@ class _Rules:
         self._authorization = authorization
         self._is_http = is_http
         self._prover = prover
-        self._peers = dict(authorization.peers)
+        self._peers = dict(authorization.remotes)
         self._issuers = {item.name: describe_issuer(item) for item in authorization.providers if item.definition}
         self._intentions = IntentionIndex(authorization.rules, authorization.has_namespaces)
         self._formulas: dict[object, Formula] = {}
@@ -89,7 +90,7 @@ class _Rules:
         if is_known and (peer or source.name != WILDCARD):
             return self._compose(rule, call, call)
         traits = rule and (rule.action, rule.permissions, rule.jwt, rule.source_name == WILDCARD, rule.destination_name)
-        if (key := (traits, rule and covers(source_side(rule), source))) not in self._formulas:
+        if (key := (is_federated(peer), traits, rule and covers(source_side(rule), source))) not in self._formulas:
             self._formulas[key] = self._compose(rule, call, CallFacts())
         return self._formulas[key]
 

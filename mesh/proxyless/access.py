@@ -34,7 +34,7 @@ def grpc_access_rules(authorizations: Sequence[Authorization]) -> dict[str, Any]
         (name, Term({"header": {"name": name, "present_match": True}})) for name in _IDENTITY_HEADERS
     ]
     for authorization in dict.fromkeys(authorizations):
-        denials += _list_denials(replace(authorization, peers=()))
+        denials += _list_denials(replace(authorization, peers=(), federated=()))
     try:
         return denying_rules((f"{number} {reason}", formula) for number, (reason, formula) in enumerate(denials))
     except ValueError as error:

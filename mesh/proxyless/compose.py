@@ -64,6 +64,8 @@ def compose_server(port: int, registration: Registration, results: Results) -> C
         draft.add_problem("callers without TLS are refused, as gRPC has no permissive mode")
     if authorization.peers:
         draft.add_problem("callers from peers are refused, as gRPC cannot limit a CA to its own trust domain")
+    for domain in authorization.federated:
+        draft.add_problem(f"callers from {domain} are refused, as gRPC cannot limit a CA to its own trust domain")
     return _finish(draft)
 
 

@@ -35,6 +35,7 @@ from mesh.snapshot.parts import (
     UdpTunnel,
     port_protocol,
 )
+from mesh.snapshot.policies.federation import add_federated_domains
 from mesh.snapshot.policies.plain_callers import checking_plain_proxy
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
@@ -80,7 +81,8 @@ def compose_own_authorization(draft: Draft, trust_domain: str) -> Authorization:
     """Return the rules for the callers of a sidecar's service."""
     proxy = draft.service.proxy
     validated = validated_providers(proxy.envoy_extensions)
-    return compose_authorization(draft, proxy.destination_service_name, draft.namespace, trust_domain, validated)
+    rules = compose_authorization(draft, proxy.destination_service_name, draft.namespace, trust_domain, validated)
+    return add_federated_domains(draft, rules)
 
 
 def listener_port(draft: Draft) -> int:
@@ -247,7 +249,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             max_connections,
             max_headers_kb(settings),
             service=naming.service_label(authorization_rules.service, draft.namespace),
-            trust_domains=authorization_rules.trust_domains if authorization_rules.peers else (),
+            trust_domains=authorization_rules.trust_domains if authorization_rules.remotes else (),
         )
         timeout, idle_timeout = map(settings.milliseconds, ("local_request_timeout_ms", "local_idle_timeout_ms"))
         route = Route(
@@ -258,7 +260,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
         )
         at_port = for_port(authorization_rules, number)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
-    peers = tuple(name for name, _ in authorization_rules.peers)
+    peers = tuple(name for name, _ in authorization_rules.remotes)
     alpn = () if is_declared and protocol == "http" else alpn_protocols(protocol)  # Callers use either version.
     if not (port or draft.registration.reads_http) and settings.string("protocol") in HTTP2_PROTOCOLS:
         alpn = GRPC_ALPN

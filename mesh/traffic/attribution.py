@@ -77,7 +77,7 @@ def _caller(snapshot: Snapshot, uris: tuple[str, ...]) -> Party | None:
     except naming.SpiffeError:
         return None
     peer = next((item.peer for item in snapshot.trust if item.trust_domain.lower() == identity.trust_domain), None)
-    if peer is None or not isinstance(identity, naming.ServiceIdentity):
+    if peer is None or naming.is_federated(peer) or not isinstance(identity, naming.ServiceIdentity):
         return None
     if WILDCARD in (identity.service, identity.namespace) or not (identity.service + identity.namespace).isprintable():
         return None

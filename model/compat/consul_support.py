@@ -114,7 +114,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, Loss]] = {
     catalog.PeeringServiceMeta: dict.fromkeys(
         ("callers", "decisions", "has_namespaces", "namespace_decisions", "ports"), FEATURE
     ),
-    catalog.ServiceDefinition: {"ports": FEATURE},
+    catalog.ServiceDefinition: {"identity": FEATURE, "ports": FEATURE},
     catalog.Upstream: {"destination_port": OUTAGE},
     config_entries.IngressGatewayConfigEntry: {"client_address": FEATURE},
     config_entries.IngressService: {"port": FEATURE},

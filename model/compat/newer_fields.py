@@ -49,6 +49,7 @@ from model.structs.config_entries import (
     PortConfig,
     SamenessGroupConfigEntry,
     ServiceConfigEntry,
+    TrustDomainConfigEntry,
     UpstreamConfiguration,
 )
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
@@ -141,6 +142,7 @@ _NEWER_KINDS: dict[type[Wire], LogFormat] = {
     GlobalRateLimitConfigEntry: LogFormat.RELEASE_0_4,
     SamenessGroupConfigEntry: LogFormat.RELEASE_0_7,
     WorkloadPolicyConfigEntry: LogFormat.RELEASE_0_7,
+    TrustDomainConfigEntry: LogFormat.RELEASE_0_8,
 }
 _NEWER_OIDC_KEYS = (
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", "JWKSURL"),

@@ -231,6 +231,13 @@ class ServiceConnect(Wire, frozen=True):
     sidecar_service: Annotated["ServiceDefinition | None", OMIT] = None
 
 
+class IdentitySelector(Wire, frozen=True):
+    """The local processes that get a service's identity from the Workload API. Only their agent knows it."""
+
+    unit: str = ""
+    user: str = ""
+
+
 class ServiceDefinition(Wire, frozen=True):
     """The definition of a service in files and in the agent's API."""
 
@@ -240,6 +247,7 @@ class ServiceDefinition(Wire, frozen=True):
     connect: ServiceConnect | None = None
     enable_tag_override: bool = False
     id: str = ""
+    identity: Annotated[IdentitySelector | None, OMIT, WIRE_OMIT] = None
     kind: str = ""
     locality: Annotated[Locality | None, OMIT, WIRE_OMIT] = None
     meta: dict[str, str] | None = None

@@ -287,6 +287,25 @@ class SamenessGroupMember(Wire, frozen=True):
     peer: Annotated[str, OMIT] = ""
 
 
+class TrustDomainConfigEntry(Wire, frozen=True):
+    """trust-domain: another SPIFFE trust domain, with fixed `roots` (PEM), or the `url` of its bundle endpoint.
+
+    That has a certificate for its host from `ca_cert` or the system's CAs, or one for `endpoint_id` from its bundle.
+    """
+
+    ca_cert: Annotated[str, OMIT] = ""
+    endpoint_id: Annotated[str, OMIT] = ""
+    kind: str = ""
+    meta: Annotated[dict[str, str] | None, OMIT] = None
+    name: str = ""
+    roots: Annotated[list[str] | None, OMIT] = None
+    url: Annotated[str, Name("URL"), OMIT] = ""
+    hash: Annotated[int, OMIT, WIRE_OMIT] = 0
+    create_index: int = 0
+    modify_index: int = 0
+    namespace: OwnNamespace = ""
+
+
 class SamenessGroupConfigEntry(Wire, frozen=True):
     """sameness-group: clusters in which equal names mean the same service, in the order of failover.
 

@@ -47,6 +47,7 @@ from model.structs.config_entries import (
     ServiceConfigEntry,
     ServiceIntentionsConfigEntry,
     TerminatingGatewayConfigEntry,
+    TrustDomainConfigEntry,
 )
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
@@ -176,6 +177,7 @@ ConfigEntry = (
     | FileSystemCertificateConfigEntry
     | GlobalRateLimitConfigEntry
     | SamenessGroupConfigEntry
+    | TrustDomainConfigEntry
     | WorkloadPolicyConfigEntry
 )
 """Any configuration entry; `mesh` and `exported-services` have no kind field on the wire."""
@@ -200,6 +202,7 @@ CONFIG_ENTRY_KINDS: dict[str, type[ConfigEntry]] = {
     EntryKind.FILE_SYSTEM_CERTIFICATE: FileSystemCertificateConfigEntry,
     EntryKind.RATE_LIMIT: GlobalRateLimitConfigEntry,
     EntryKind.SAMENESS_GROUP: SamenessGroupConfigEntry,
+    EntryKind.TRUST_DOMAIN: TrustDomainConfigEntry,
     EntryKind.WORKLOAD_POLICY: WorkloadPolicyConfigEntry,
 }
 KINDS_BY_TYPE: dict[type, str] = {entry_type: kind for kind, entry_type in CONFIG_ENTRY_KINDS.items()}

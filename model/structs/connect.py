@@ -1,8 +1,8 @@
-"""The Connect CA: roots, configuration, leaf certificates."""
+"""The Connect CA: roots, configuration, leaf certificates, SPIFFE's bundles and JWT-SVIDs."""
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, OwnNamespace, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, OwnNamespace, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 
@@ -130,3 +130,90 @@ class LeafResponse(Meta, frozen=True):
     """Reply to a `LeafRequest`; `index` changes with every certificate."""
 
     certificate: IssuedCert = IssuedCert()
+
+
+class SpiffeBundle(Wire, frozen=True):
+    """What verifies the identities of a trust domain: roots (PEM), and JSON Web Keys, each with a `kid`."""
+
+    jwt_keys: list[dict[str, str]] | None = None
+    roots: list[str] | None = None
+    trust_domain: str = ""
+
+
+class IndexedSpiffeBundle(Meta, frozen=True):
+    """Reply of `ConnectCA.Bundle`."""
+
+    bundle: SpiffeBundle = SpiffeBundle()
+    issuer: str = ""
+
+
+class IndexedSpiffeBundles(Meta, frozen=True):
+    """Reply of `ConnectCA.FederatedBundles`."""
+
+    bundles: list[SpiffeBundle] | None = None
+
+
+class TrustDomainStatus(Wire, frozen=True):
+    """The bundle of a federated trust domain: the numbers of its keys, and since when it cannot be fetched."""
+
+    changed_at: GoTime | None = None
+    error: str = ""
+    failing_since: GoTime | None = None
+    jwt_keys: int = 0
+    name: str = ""
+    roots: int = 0
+    url: Annotated[str, Name("URL")] = ""
+
+
+class IndexedTrustDomains(Meta, frozen=True):
+    """Reply of `ConnectCA.TrustDomains`."""
+
+    trust_domains: list[TrustDomainStatus] | None = None
+
+
+class JWTSigningKey(Wire, frozen=True):
+    """A key for JWT-SVIDs, as PEM and as a JSON Web Key, and the Unix time from which it signs."""
+
+    private_key: str = ""
+    public_key: dict[str, str] | None = None
+    signs_from: int = 0
+
+    @property
+    def id(self) -> str:
+        """Its `kid`."""
+        return (self.public_key or {}).get("kid", "")
+
+    def __repr__(self) -> str:
+        return f"JWTSigningKey({self.id})"
+
+
+class IndexedJWTKeys(Meta, frozen=True):
+    """Reply of `ConnectCA.JWTKeys`."""
+
+    keys: list[JWTSigningKey] | None = None
+
+
+class JWTKeyRequest(Wire, frozen=True):
+    """Arguments of `ConnectCA.CreateJWTKey` and `ConnectCA.RotateJWTKey`."""
+
+    datacenter: Annotated[str, HIDDEN] = ""
+    delay: Duration | None = None
+    revoke: bool = False
+    token: Annotated[str, HIDDEN] = ""
+
+
+class JWTKeyStatus(Wire, frozen=True):
+    """Reply of `ConnectCA.RotateJWTKey`."""
+
+    id: str = ""
+    signs_from: GoTime = ZERO_TIME
+
+
+class JWTSignRequest(Wire, frozen=True):
+    """Arguments of `ConnectCA.SignJWT`."""
+
+    audiences: list[str] | None = None
+    datacenter: str = ""
+    service: str = ""
+    token: Annotated[str, HIDDEN] = ""
+    namespace: OwnNamespace = ""

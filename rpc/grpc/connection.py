@@ -113,10 +113,11 @@ class Connection:
 
     __slots__ = (
         *("_block", "_calls", "_decoder", "_initial_window", "_given_up", "_largest", "_last", "_max_calls", "_out"),
-        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "_fed", "closed"),
+        *("_reader", "_room", "_has_settings", "_unacknowledged", "_widened", "_fed", "_max_message", "closed"),
     )
 
-    def __init__(self, max_calls: int = MAX_CALLS) -> None:
+    def __init__(self, max_calls: int = MAX_CALLS, max_message: int = MAX_MESSAGE) -> None:
+        self._max_message = max_message
         self._max_calls = max_calls
         self._reader = frames.FrameReader()
         self._decoder = Decoder(MAX_HEADERS)
@@ -385,9 +386,11 @@ class Connection:
         buffer += data
         while len(buffer) >= _PREFIX:
             length = int.from_bytes(buffer[1:_PREFIX], "big")
-            if buffer[0] or length > MAX_MESSAGE:
+            if buffer[0] or length > self._max_message:
                 reason = (
-                    "compressed messages are not supported" if buffer[0] else f"a message has over {MAX_MESSAGE} bytes"
+                    "compressed messages are not supported"
+                    if buffer[0]
+                    else f"a message has over {self._max_message} bytes"
                 )
                 self.finish(call, Code.UNIMPLEMENTED if buffer[0] else Code.RESOURCE_EXHAUSTED, reason)
                 if self._calls.pop(call, None) is not None:  # The status is still queued.

@@ -11,7 +11,7 @@ from typing import Protocol, cast
 
 from eventloop.fairness import checkpoint, defer, is_time_left
 from eventloop.tasks import Tasks
-from rpc.grpc.connection import MAX_CALLS, Aborted, Connection, HalfClosed, Message, Opened, ReadConfirmed
+from rpc.grpc.connection import MAX_CALLS, MAX_MESSAGE, Aborted, Connection, HalfClosed, Message, Opened, ReadConfirmed
 from rpc.grpc.status import CallError, Code
 
 log = logging.getLogger("lictor.grpc")
@@ -123,7 +123,7 @@ class _GrpcProtocol(asyncio.Protocol):
         connections: "set[_GrpcProtocol]",
         client: str,
         on_close: Callable[[], None],
-        max_calls: int,
+        http: Connection,
     ) -> None:
         """The protocol adds itself to `connections` once its handshake is done, which may never happen."""
         self._methods = methods
@@ -142,7 +142,7 @@ class _GrpcProtocol(asyncio.Protocol):
         self._is_full = False
         """Whether the transport takes no more for now."""
         self._transport: asyncio.Transport
-        self.http = Connection(max_calls)
+        self.http = http
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the settings."""
@@ -310,13 +310,24 @@ class _GrpcProtocol(asyncio.Protocol):
         self.http.shut_down()
         self.flush()
 
+    def abort(self) -> None:
+        """Close without waiting for the client to read."""
+        self._transport.abort()
+
+    @property
+    def call_count(self) -> int:
+        """The number of open calls."""
+        return len(self._handlers)
+
 
 class GrpcServer:
     """Serves methods on any number of ports and connections, each with at most `max_calls` concurrent calls."""
 
-    def __init__(self, methods: Mapping[str, Method], max_calls: int = MAX_CALLS) -> None:
+    def __init__(
+        self, methods: Mapping[str, Method], max_calls: int = MAX_CALLS, max_message: int = MAX_MESSAGE
+    ) -> None:
         self._methods = methods
-        self._max_calls = max_calls
+        self._limits = max_calls, max_message
         self._connections: set[_GrpcProtocol] = set()
 
     def make_protocol(self, client: str = "", on_close: Callable[[], None] = lambda: None) -> asyncio.Protocol:
@@ -325,12 +336,22 @@ class GrpcServer:
         `on_close` is called when the connection is lost.
         """
 
-        return _GrpcProtocol(self._methods, self._connections, client, on_close, self._max_calls)
+        return _GrpcProtocol(self._methods, self._connections, client, on_close, Connection(*self._limits))
 
     def close(self) -> None:
         """Close every connection."""
         for connection in list(self._connections):
             connection.shut_down()
+
+    def abort(self) -> None:
+        """Close every connection at once."""
+        for connection in list(self._connections):
+            connection.abort()
+
+    @property
+    def call_count(self) -> int:
+        """The number of open calls on all connections."""
+        return sum(connection.call_count for connection in self._connections)
 
 
 class _UnaryHandler:

@@ -71,6 +71,8 @@ class CertificateAuthority:
         """The agent's settings, for a cluster without a CA."""
         self._change_lock = asyncio.Lock()
         """Held while the roots change: each new one is signed by its predecessor."""
+        self.jwt_key_edits = asyncio.Lock()
+        """Held while `server.spiffe.jwt_keys` changes the keys."""
         self._limits = SigningLimits()
         self._last_error: RpcError | None = None
         """The error of the last attempt to create a root."""
@@ -88,6 +90,11 @@ class CertificateAuthority:
         """The domain of all identities; "" before the CA is set up."""
         config = self._state().config
         return naming.trust_domain_of(config.cluster_id) if config else ""
+
+    @property
+    def jwt_issuer(self) -> str:
+        """The `iss` of JWT-SVIDs, or "". Raises RpcError."""
+        return parse_config(self._require_configuration().config).jwt_issuer
 
     def _state(self) -> ConnectCa:
         return self._store().connect_ca

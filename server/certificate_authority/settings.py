@@ -1,6 +1,7 @@
 """Settings of a CA's configuration that all providers share, and those of the built-in one."""
 
 import math
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -10,6 +11,7 @@ from model.go.durations import HOUR, DurationError, format_duration, parse_durat
 MAX_DURATION = (1 << 63) - 1
 """In nanoseconds: about 292 years."""
 DEFAULT_CONFIG: dict[str, Any] = {"LeafCertTTL": "72h", "IntermediateCertTTL": "8760h", "RootCertTTL": "87600h"}
+_ISSUER = re.compile(r"https?://[\w.:\[\]-]{1,255}(/[\w.~%/-]{0,255})?", re.ASCII)
 
 
 class Settings(NamedTuple):
@@ -27,6 +29,7 @@ class Settings(NamedTuple):
     private_key: str = ""
     root_cert: str = ""
     """An externally supplied key and root certificate (PEM), for the built-in provider."""
+    jwt_issuer: str = ""
 
     def __repr__(self) -> str:
         return f"Settings({self.key_type}, {self.key_bits})"  # The key is a secret.
@@ -68,6 +71,7 @@ def parse_config(config: Mapping[str, Any] | None) -> Settings:
         disable_cross_signing=bool(settings.get("disablecrosssigning", False)),
         private_key=str(settings.get("privatekey") or ""),
         root_cert=str(settings.get("rootcert") or ""),
+        jwt_issuer=str(settings.get("jwtissuer") or ""),
     )
     _check(parsed)
     return parsed
@@ -117,3 +121,5 @@ def _check(config: Settings) -> None:
         raise RpcError("RSA key length must be 2048 or 4096 bits")
     if config.root_cert and not config.private_key:
         raise RpcError("must provide a private key when providing a root cert")
+    if config.jwt_issuer and not _ISSUER.fullmatch(config.jwt_issuer):
+        raise RpcError("JWTIssuer must be an https:// or http:// address, without a user, a query or a fragment")

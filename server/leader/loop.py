@@ -29,6 +29,7 @@ from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
+from server.leader.spiffe_upkeep import BundleRefresh, JwtKeyMaintenance
 from server.leader.stash_recovery import StashRecovery
 from server.query.context import Context
 from server.raft.driver import RaftNode
@@ -61,6 +62,8 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "deletion of namespaces": NamespaceDeletion,
     "certificate authority": CaMaintenance,
     "secondary certificate authority": SecondaryCa,
+    "keys of JWT-SVIDs": JwtKeyMaintenance,
+    "bundles of trust domains": BundleRefresh,
     "binding of gateways": GatewayController,
     "checks of sessions": SessionChecks,
     "streams with peers": PeerStreams,

@@ -181,6 +181,7 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
 
 _PRIMARY_CONFIG_METHODS = frozenset(
     (
+        "ConnectCA.RotateJWTKey",
         *("ConfigEntry.Apply", "ConfigEntry.ApplyDocuments", "ConfigEntry.Delete", "ConfigEntry.ListDocuments"),
         *("Intention.Apply", "Namespace.Delete", "Namespace.Write"),
     )

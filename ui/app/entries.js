@@ -23,6 +23,7 @@ const KINDS = [
   "jwt-provider",
   "workload-policy",
   "sameness-group",
+  "trust-domain",
   "control-plane-request-limit",
 ];
 
@@ -33,6 +34,7 @@ const SHARED = new Set([
   "exported-services",
   "jwt-provider",
   "sameness-group",
+  "trust-domain",
   "control-plane-request-limit",
 ]);
 

@@ -4,6 +4,7 @@
 """
 
 import ipaddress
+import re
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
@@ -25,6 +26,7 @@ from model.structs.catalog import (
     CheckType,
     ConnectProxyConfig,
     HealthCheck,
+    IdentitySelector,
     NodeService,
     ServiceAddress,
     ServiceConnect,
@@ -48,6 +50,7 @@ class ExpandedService(NamedTuple):
 
     service: NodeService
     checks: list[tuple[HealthCheck, CheckType]]
+    identity: IdentitySelector | None = None
 
 
 def create_check_row(
@@ -136,6 +139,8 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
         raise DefinitionError("Missing service name")
     validate_weights(definition.weights)
     validate_meta(definition.meta, definition.kind)
+    if definition.identity is not None:
+        _validate_identity(definition, definition.identity)
     connect = definition.connect
     service = NodeService(
         kind=definition.kind,
@@ -157,6 +162,19 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
     )
     _raise_problems(service_problems(service, has_namespaces=bool(NAMESPACES_IN_JSON.get())))
     return with_default_port(service)
+
+
+def _validate_identity(definition: ServiceDefinition, identity: IdentitySelector) -> None:
+    if definition.kind:
+        raise DefinitionError(f"identity: a {definition.kind} cannot have one")
+    if not re.fullmatch(r"(?!\.\.?$)[\w.-]{1,255}", definition.name, re.ASCII):
+        raise DefinitionError("identity: in a SPIFFE ID, the service's name may only have letters, digits and .-_")
+    if not (identity.user or identity.unit):
+        raise DefinitionError("identity: needs user, unit or both")
+    if identity.user and not re.fullmatch(r"(?!0\d+$)\w[\w.@$\\-]{0,255}", identity.user, re.ASCII):
+        raise DefinitionError("identity.user: must be the name or the number of one user")
+    if identity.unit and not re.fullmatch(r"[\w:.@\\-]{1,247}(?<!@)\.service", identity.unit, re.ASCII):
+        raise DefinitionError('identity.unit: must be the full name of one systemd service, such as "web.service"')
 
 
 def _set_upstream_types(proxy: ConnectProxyConfig) -> ConnectProxyConfig:
@@ -224,7 +242,8 @@ def expand(
     if sidecar is not None:
         _raise_problems(_sidecar_problems(definition, sidecar))
     service = create_service_row(definition)
-    expanded = [ExpandedService(service, create_checks(service, list_checks(definition), node, scripts_allowed))]
+    checks = create_checks(service, list_checks(definition), node, scripts_allowed)
+    expanded = [ExpandedService(service, checks, definition.identity)]
     if sidecar is not None:
         expanded.append(_create_sidecar(definition, service, sidecar, node, scripts_allowed, free_port))
     return expanded
@@ -236,6 +255,8 @@ def _sidecar_problems(definition: ServiceDefinition, sidecar: ServiceDefinition)
         problems.append(f"A {definition.kind} cannot have a sidecar service defined")
     if sidecar.namespace not in ("", namespace := spelled(definition.namespace)):
         problems.append(f'A SidecarService must be in the namespace of its service, "{namespace}"')
+    if sidecar.identity is not None:
+        problems.append("A SidecarService cannot have an identity; its service can")
     if sidecar.id:
         problems.append("A SidecarService cannot specify an ID as this is managed by the agent")
     if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:

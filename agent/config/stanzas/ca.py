@@ -17,7 +17,7 @@ _API_NAMES = {
         *("CSRMaxConcurrent", "PrivateKey", "PrivateKeyType", "PrivateKeyBits", "RootCert", "ExistingARN"),
         *("DeleteOnExit", "Address", "Token", "RootPKIPath", "IntermediatePKIPath", "CAFile", "CAPath", "CertFile"),
         *("KeyFile", "TLSServerName", "TLSSkipVerify", "Namespace", "AuthMethod"),
-        *("RootPKINamespace", "IntermediatePKINamespace", "Type", "MountPath", "Params"),
+        *("RootPKINamespace", "IntermediatePKINamespace", "Type", "MountPath", "Params", "JWTIssuer"),
     )
 }
 
@@ -44,14 +44,16 @@ def read_ca_provider(connect: SettingsReader) -> str:
 def read_ca_config(connect: SettingsReader) -> dict[str, Any]:
     """Return the initial settings of the CA. Raises ConfigError."""
     settings = rename_ca_settings(connect.mapping("ca_config"))
-    if read_ca_provider(connect) == "vault":
+    is_vault = read_ca_provider(connect) == "vault"
+    if is_vault or "JWTIssuer" in settings:
         # Imported here, as few agents need them.
         from server.certificate_authority.settings import parse_config
         from server.certificate_authority.vault.settings import read_settings
 
         try:
             parse_config(settings)
-            read_settings(settings)
+            if is_vault:
+                read_settings(settings)
         except RpcError as error:
             raise ConfigError(f"connect.ca_config: {error}") from None
     return settings

@@ -54,6 +54,14 @@ def read_traffic_stats(read: SettingsReader) -> TrafficStats:
     )
 
 
+def read_workload_socket(read: SettingsReader) -> str:
+    """Read `workload_api`. Raises ConfigError."""
+    path = read.string("socket").removeprefix("unix://")
+    if path and not (path.startswith("/") and path.isprintable() and len(path.encode()) <= 107):
+        raise ConfigError("workload_api.socket: must be an absolute path of up to 107 bytes")
+    return path
+
+
 def read_audit_sinks(read: SettingsReader) -> list[AuditSink]:
     """Read the destinations of the audit log; none unless it is enabled. Raises ConfigError."""
     if not read.flag("enabled"):

@@ -10,6 +10,7 @@ from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message
 from mesh.envoy.policies.atoms import match_trust_domain, translate_atom
 from mesh.envoy.policies.formulas import denying_rules, from_message
+from mesh.naming import ACCOUNT_DOMAIN, trust_domain_prefix
 from mesh.policies.authorization import Authorization
 from mesh.policies.decision import decide
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
@@ -48,7 +49,11 @@ def _is_untrusted(authorization: Authorization, http: bool) -> Formula:
     domains = _match_domains(authorization.trust_domains)
     mark = {"filter": RBAC, "path": [{"key": f"{_PEER_MARK}shadow_engine_result"}], "value": {"present_match": True}}
     is_unknown = http and all_of((Term({"sourced_metadata": {"metadata_matcher": mark}}), negate(any_of(domains))))
-    return any_of((_at_least_two(domains), is_unknown))
+    # Services find their caller in a header with all its names, so a local one must not even be part of another.
+    prefixes = map(trust_domain_prefix, (authorization.trust_domain, ACCOUNT_DOMAIN))
+    has_local_name = any_of(Term({"authenticated": {"principal_name": {"contains": text}}}) for text in prefixes)
+    is_impostor = all_of((any_of(_match_domains(authorization.federated)), has_local_name))
+    return any_of((_at_least_two(domains), is_unknown, is_impostor))
 
 
 def _match_domains(trust_domains: Sequence[str]) -> list[Term]:

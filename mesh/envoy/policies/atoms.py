@@ -21,7 +21,7 @@ from mesh.policies import conditions as keys
 from mesh.policies.authorization import Authorization, Authorizer
 from mesh.policies.decision import Atom, HasValue, IsApproved, IsFrom, IsRequest
 from mesh.policies.formulas import UNKNOWN, Formula, Term, all_of, any_of, negate
-from mesh.policies.identities import matches_peer, name_patterns
+from mesh.policies.identities import matches_peer, may_match_domain, name_patterns
 from mesh.requests import HeaderMatch, JwtRequirement, RequestMatch
 from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
@@ -138,7 +138,7 @@ def match_trust_domain(trust_domain: str) -> Term:
 
 def _domain_of(authorization: Authorization, peer: str) -> str:
     """That of an unknown peer is "", which no certificate has."""
-    return dict(authorization.peers).get(peer, "") if peer else authorization.trust_domain
+    return dict(authorization.remotes).get(peer, "") if peer else authorization.trust_domain
 
 
 def _service_expression(trust_domain: str, source: ServiceRef) -> str:
@@ -159,9 +159,7 @@ def _peer_expressions(authorization: Authorization, attribute: str, values: Sequ
 
 def _match_identity(authorization: Authorization, attribute: str, values: Sequence[str]) -> Formula:
     if authorization.foreign:
-        return _has_name(
-            _foreign_expression(attribute, value) for value in values if attribute not in keys.SERVICE_KEYS
-        )
+        return _has_name(foreign_expression(attribute, value) for value in values if attribute not in keys.SERVICE_KEYS)
     domain = authorization.trust_domain
     patterns = list(filter(None, (name_patterns(attribute, value) for value in values)))
     is_matched = _has_name(naming.service_pattern(domain, item.name, item.namespace) for item in patterns)
@@ -170,11 +168,19 @@ def _match_identity(authorization: Authorization, attribute: str, values: Sequen
         by_account = attribute not in keys.SERVICE_KEYS and _has_name(_account_expression(*item) for item in patterns)
         is_matched = any_of((by_account, all_of((is_matched, negate(has_account)))))
     # A peer's CA may have given a certificate any further name.
-    is_local = all_of((is_matched, negate(any_of(match_trust_domain(domain) for _, domain in authorization.peers))))
-    return any_of((is_local, _has_name(_peer_expressions(authorization, attribute, values))))
+    is_local = all_of((is_matched, negate(any_of(match_trust_domain(domain) for _, domain in authorization.remotes))))
+    federated = (_match_federated(domain, attribute, values) for domain in authorization.federated)
+    return any_of((is_local, _has_name(_peer_expressions(authorization, attribute, values)), *federated))
 
 
-def _foreign_expression(attribute: str, value: str) -> str:
+def _match_federated(domain: str, attribute: str, values: Sequence[str]) -> Formula:
+    if any(matches_peer(attribute, value, domain) for value in values):
+        return match_trust_domain(domain)
+    principals = (value for value in values if attribute == keys.PRINCIPAL and may_match_domain(value, domain))
+    return all_of((match_trust_domain(domain), _has_name(foreign_expression(attribute, item) for item in principals)))
+
+
+def foreign_expression(attribute: str, value: str) -> str:
     """Return the expression for a certificate from outside the mesh, whose names count as they are."""
     if attribute == keys.ACCOUNT:
         namespace, _, name = value.partition("/")

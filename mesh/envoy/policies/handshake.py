@@ -11,12 +11,13 @@ from typing import Any
 import msgspec
 
 from mesh import naming
-from mesh.envoy.policies.atoms import identity_expressions
+from mesh.envoy.policies.atoms import foreign_expression, identity_expressions
 from mesh.intentions import WILDCARD, IntentionIndex
 from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
-from mesh.policies.conditions import PORT
+from mesh.policies.conditions import PORT, PRINCIPAL
 from mesh.policies.decision import NO_ALLOWANCE, Atom, HasValue, IsApproved, decide, is_identity
+from mesh.policies.federation import list_allowed_principals, named_domain
 from mesh.policies.formulas import UNKNOWN, Formula, Term, find_necessary
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.structs.catalog import ServiceRef
@@ -29,6 +30,8 @@ def admitted_identities(authorization: Authorization) -> tuple[str, ...]:
     """Return expressions of which a caller's certificate must match one to connect; none if there is no such limit."""
     if authorization.plain or authorization.foreign:
         return ()
+    if authorization.federated:
+        return _admitted_with_federated(authorization)
     if authorization.policies:
         decision = decide(authorization, False, _leave_open)
         if decision.is_denied is True:
@@ -38,6 +41,16 @@ def admitted_identities(authorization: Authorization) -> tuple[str, ...]:
             expressions = (item for atom in atoms or () for item in identity_expressions(authorization, atom))
             return () if atoms is None else tuple(dict.fromkeys(expressions)) or (NOBODY,)
     return _admitted_by_intentions(msgspec.structs.replace(authorization, policies=()))
+
+
+def _admitted_with_federated(authorization: Authorization) -> tuple[str, ...]:
+    if decide(authorization, False, _leave_open).is_denied is True:
+        return (NOBODY,)
+    in_mesh = msgspec.structs.replace(authorization, federated=())
+    others = admitted_identities(in_mesh) or map(naming.trust_domain_pattern, in_mesh.trust_domains)
+    principals = dict.fromkeys(list_allowed_principals(authorization.policies))
+    named = (item for item in principals if named_domain(item) in authorization.federated)
+    return *others, *(foreign_expression(PRINCIPAL, item) for item in named)
 
 
 def _leave_open(atom: Atom) -> Formula:

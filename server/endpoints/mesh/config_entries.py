@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from eventloop.imports import import_in_thread
 from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
 from mesh.entries.intentions import check_sources_unqualified
 from mesh.entries.references import Conflict
@@ -22,7 +23,12 @@ from model.kinds import SHARED_KINDS, EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored
 from model.store.watches import Watch
 from model.structs.catalog import ServiceID
-from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
+from model.structs.config_entries import (
+    GlobalRateLimitConfigEntry,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    TrustDomainConfigEntry,
+)
 from model.structs.config_rpc import (
     CONFIG_ENTRY_KINDS,
     ConfigEntryDeleteResponse,
@@ -42,6 +48,7 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
 from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_change, require_read
+from server.endpoints.mesh.spiffe import check_trust_domain
 from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
@@ -56,6 +63,8 @@ async def apply(context: Context, args: ConfigEntryRequest, checks_audit: bool =
     """Write an entry; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
+    if isinstance(args.entry, TrustDomainConfigEntry):
+        await import_in_thread("mesh.entries.trust_domains")
     store = context.fsm.store
     entry, authz = _place_entry(context, args)
     entry = keep_declared(entry, store.config_entries.rows.get(entry_key(entry)))
@@ -67,6 +76,8 @@ async def apply(context: Context, args: ConfigEntryRequest, checks_audit: bool =
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
         check_limit(context, args.token, entry)
+    if isinstance(entry, TrustDomainConfigEntry):
+        check_trust_domain(context, entry)
     await check_overrides(entry)
     request = ConfigEntryRequest(op=args.op or "upsert", datacenter=args.datacenter or context.datacenter, entry=entry)
     return await _write(context, authz, request, checks_audit)

@@ -55,6 +55,7 @@ _MESH_READ_KINDS = frozenset(
         EntryKind.INLINE_CERTIFICATE,
         EntryKind.FILE_SYSTEM_CERTIFICATE,
         EntryKind.JWT_PROVIDER,
+        EntryKind.TRUST_DOMAIN,
     )
 )
 
@@ -68,7 +69,7 @@ def require_write(authz: Authorizer, entry: Any) -> None:
         own.require("mesh", "write")
         if entry.namespace:
             own.require("service", "write", entry_name(entry))
-    elif isinstance(entry, config_entries.GlobalRateLimitConfigEntry):
+    elif isinstance(entry, config_entries.GlobalRateLimitConfigEntry | config_entries.TrustDomainConfigEntry):
         own.require("operator", "write")
     elif isinstance(entry, config_entries.ServiceIntentionsConfigEntry):
         own.require("intention", "write", entry_name(entry))

@@ -51,7 +51,7 @@ def test_files_left_by_a_consul_agent_are_loaded_and_can_be_removed(tmp_path: Pa
         (tmp_path / kind).mkdir(parents=True, exist_ok=True)
         (tmp_path / kind / hashed(identifier.encode()).hexdigest()).write_text(json.dumps(body))
     kept = RegistrationStore(tmp_path)
-    assert [one.port for one, _ in kept.load_services()] == [80]
+    assert [one.port for one, *_ in kept.load_services()] == [80]
     [(check, definition, token)] = kept.load_checks()
     assert (check.check_id, token) == ("service:web", "secret")
     assert definition is not None
@@ -88,7 +88,7 @@ def test_a_service_file_that_predates_tokens_is_loaded(tmp_path: Path) -> None:
     body = {"ID": "web-1", "Service": "web", "Port": 80, "Meta": {"a": "b"}, "Kind": "", "Proxy": {}, "Connect": {}}
     (tmp_path / "services" / hashlib.sha256(b"web-1").hexdigest()).write_text(json.dumps(body))
     kept = RegistrationStore(tmp_path)
-    [(found, token)] = kept.load_services()
+    [(found, token, _)] = kept.load_services()
     assert (found.id, found.service, found.port, found.meta, token) == ("web-1", "web", 80, {"a": "b"}, "")
     kept.discard("services", ScopedID("web-1"))
     assert not kept.load_services()

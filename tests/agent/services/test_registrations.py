@@ -266,7 +266,7 @@ def test_damaged_files_are_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixt
     (tmp_path / "services" / "half.tmp").write_bytes(b"{")
     (tmp_path / "checks" / "list").write_bytes(b"[1]")
     (tmp_path / "checks" / "wrong").write_bytes(b'{"Check": {"CheckID": 7}}')
-    assert [one.id for one, _ in kept.load_services()] == ["web"]
+    assert [one.id for one, *_ in kept.load_services()] == ["web"]
     assert [one.check_id for one, _, _ in kept.load_checks()] == ["c"]
     state = kept.load_state(ScopedID("c"))
     assert state is not None

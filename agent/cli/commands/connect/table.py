@@ -181,6 +181,33 @@ With the Provider "vault", Vault signs the certificates from then on.
         BOTH,
         "Error setting CA configuration",
     ),
+    "connect ca rotate-jwt-key": Command(
+        ".spiffe",
+        "rotate_jwt_key",
+        "Replaces the key that signs JWT-SVIDs",
+        (
+            Flag("delay", "Time for verifiers to fetch the key before it signs. By default, 24h.", "duration", None),
+            Flag("revoke", "Sign at once, and withdraw all earlier keys: their tokens become invalid.", "bool", False),
+        ),
+        """
+Publishes a new key for the tokens of the Workload API, in all datacenters. The servers do this every 30 days.
+
+    $ lictor connect ca rotate-jwt-key -delay=10m
+""",
+        "",
+        BOTH,
+        "Error rotating the key",
+    ),
+    "connect ca trust-domains": Command(
+        ".spiffe",
+        "list_trust_domains",
+        "Lists the federated trust domains",
+        (FORMAT,),
+        "Lists the SPIFFE trust domains that have a trust-domain entry, and whether their bundles are current.",
+        "",
+        BOTH,
+        "Error listing trust domains",
+    ),
     "connect expose": Command(
         ".expose",
         "expose",

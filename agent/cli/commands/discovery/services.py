@@ -22,7 +22,17 @@ from model.namespaces import ANY_NAMESPACE
 
 DESCRIPTION_FLAGS = (
     *("address", "check-http", "check-interval", "check-tcp", "check-ttl", "id", "kind", "meta", "name", "port"),
-    *("grpc-native", "protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
+    *(
+        "grpc-native",
+        "identity-unit",
+        "identity-user",
+        "protocol",
+        "sidecar",
+        "socket",
+        "tag",
+        "tagged-address",
+        "upstream",
+    ),
 )
 """The flags that describe a service without a file."""
 DEFAULT_INTERVAL = 10 * SECOND
@@ -73,6 +83,8 @@ def _definition_from_flags(flags: Flags) -> dict[str, Any]:
         name: _parse_tagged_address(name, address) for name, address in flags["tagged-address"].items()
     }
     body["Checks"] = _checks_from_flags(flags)
+    if flags["identity-user"] or flags["identity-unit"]:
+        body["Identity"] = {"User": flags["identity-user"], "Unit": flags["identity-unit"]}
     if flags["grpc-native"]:
         if other := next((name for name in ("sidecar", "upstream", "socket", "kind") if flags[name]), ""):
             raise CommandError(f"Error: -grpc-native cannot be combined with -{other}: the program dials xds:///NAME")

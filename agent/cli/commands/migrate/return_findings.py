@@ -29,6 +29,7 @@ from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEnt
 from model.structs.queries import PreparedQuery
 from server.endpoints.operator.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
 from server.fsm import read_records
+from server.spiffe.rows import JWT_KEYS
 from server.state import stash
 from server.state.config_entries import entry_name
 from server.state.small_tables import RETENTION
@@ -168,6 +169,8 @@ def _check_metadata(metadata: SystemMetadataEntry) -> Iterator[Finding]:
             yield from _describe_settings(subject, lost)
         elif kind in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
             yield Finding(DIFFERS, subject, "Consul does not support this kind of entry, so it has no effect there")
+    elif metadata.key == JWT_KEYS:
+        yield Finding(DIFFERS, "SPIFFE", "Consul has no Workload API, JWT-SVIDs or bundle endpoint")
     elif metadata.key == POLICY:
         yield Finding(DIFFERS, "feature gates", "have no effect in Consul")
     elif metadata.key == RETENTION:
