@@ -11,6 +11,7 @@
     proxyless/       the configuration of gRPC programs without a proxy
     http/ dns/       the two interfaces
     traffic/         the counts of this host's proxies, on their way to the servers
+    workload_api/    SPIFFE's Workload API
     on_demand/       services that sleep until they are called
     proxies/         the configuration of this host's proxies
     watches/         the `watches` of the configuration

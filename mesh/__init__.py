@@ -6,6 +6,7 @@ Pure.
     naming         every SPIFFE ID, server name, and name of a proxy's resource
     entries/       validates configuration entries, each by itself and all together, before a change is proposed
     identity/      certificates and their authorities
+    spiffe/        SPIFFE's bundles and JWT-SVIDs
     services/      validates registered services, and merges their central defaults
     gateways/      binds gateways to routes and services
     chains         compiles the discovery chain of a service

@@ -114,7 +114,8 @@ class WorkloadIdentities:
         return entitlement
 
     def _find_now(self, caller: LocalCaller) -> Entitlement | None:
-        selected = list(map(self._credentials_of, self.select(caller)))
+        keys = self.select(caller)
+        selected = list(map(self._credentials_of, keys))
         if all(item.is_denied for item in selected):
             raise CallError(Code.PERMISSION_DENIED, selected[0].problem)
         # With only some of its identities, a caller might have another default.
@@ -129,6 +130,9 @@ class WorkloadIdentities:
         if own is None or federated is None or not all(item.svid or item.problem for item in selected):
             return None
         others = [item for item in federated if item.id != own.id]
+        for key in keys:  # A limit protects the program, so another of its services does not lift it.
+            if (names := self._selectors[key].trust_domains) is not None:
+                others = [item for item in others if item.bundle.trust_domain in names]
         return Entitlement([(item.svid, item) for item in selected if item.svid], own, others)
 
     def _credentials_of(self, key: ScopedID) -> ServiceCredentials:

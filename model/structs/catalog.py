@@ -234,6 +234,8 @@ class ServiceConnect(Wire, frozen=True):
 class IdentitySelector(Wire, frozen=True):
     """The local processes that get a service's identity from the Workload API. Only their agent knows it."""
 
+    trust_domains: list[str] | None = None
+    """The federated ones whose bundles they get; None for all."""
     unit: str = ""
     user: str = ""
 

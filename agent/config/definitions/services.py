@@ -3,6 +3,7 @@
 `expand` returns the services and checks of a definition; errors have Consul's texts.
 """
 
+from mesh.naming import is_trust_domain
 import ipaddress
 import re
 from collections.abc import Callable, Iterable
@@ -175,6 +176,8 @@ def _validate_identity(definition: ServiceDefinition, identity: IdentitySelector
         raise DefinitionError("identity.user: must be the name or the number of one user")
     if identity.unit and not re.fullmatch(r"[\w:.@\\-]{1,247}(?<!@)\.service", identity.unit, re.ASCII):
         raise DefinitionError('identity.unit: must be the full name of one systemd service, such as "web.service"')
+    if len(domains := identity.trust_domains or ()) > 100 or not all(map(is_trust_domain, domains)):
+        raise DefinitionError('identity.trust_domains: must be up to 100 names, such as "corp.example"')
 
 
 def _set_upstream_types(proxy: ConnectProxyConfig) -> ConnectProxyConfig:

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.support.process import Agent
 
 ON_DEMAND = {"aiohttp", "google.protobuf", "jwt", "mesh.documents.translation", "prometheus_client"}
-ON_DEMAND |= {"agent.proxyless", "mesh.proxyless"}
+ON_DEMAND |= {"agent.proxyless", "mesh.proxyless", "agent.workload_api", "mesh.spiffe"}
 ROUTE = {
     "apiVersion": "networking.istio.io/v1",
     "kind": "VirtualService",
