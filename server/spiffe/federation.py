@@ -80,7 +80,7 @@ async def _try_write(context: Context, key: str, row: FetchedBundle | None) -> b
 
 
 async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle) -> tuple[SpiffeBundle, int]:
-    """Use the standard's profile `https_spiffe` if there is an endpoint's ID, or else `https_web`."""
+    """The endpoint is verified by its SPIFFE ID if the entry has one, or else by its host."""
     tls = None
     if entry.endpoint_id:
         if not known.roots:

@@ -3,7 +3,6 @@
 `expand` returns the services and checks of a definition; errors have Consul's texts.
 """
 
-from mesh.naming import is_trust_domain
 import ipaddress
 import re
 from collections.abc import Callable, Iterable
@@ -12,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from agent.config.definitions.checks import check_kind, format_interval, validate_definition
+from mesh.naming import is_trust_domain
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import default_port, with_default_port
 from mesh.services.validation import service_problems

@@ -76,4 +76,5 @@ def _matches(matcher: Any, text: str) -> bool:
     wanted = getattr(matcher, kind)
     if matcher.ignore_case:
         text, wanted = text.lower(), wanted.lower()
-    return bool({"exact": text.__eq__, "prefix": text.startswith, "suffix": text.endswith}[kind](wanted))
+    tests = {"exact": text.__eq__, "prefix": text.startswith, "suffix": text.endswith, "contains": text.__contains__}
+    return bool(tests[kind](wanted))

@@ -150,6 +150,10 @@ ELSEWHERE = {
     "Session.Renew": "writes nothing",
     "Cluster.HostStatus": "writes nothing",
     "Internal.AssignManualServiceVIPs": "replaces the whole when it is applied",
+    **dict.fromkeys(
+        ("ConnectCA.CreateJWTKey", "ConnectCA.RotateJWTKey", "ConnectCA.SignJWT"),
+        "tests/server/spiffe/test_jwt_keys.py",
+    ),
     "ConnectCA.Sign": "writes nothing but a serial number",
     "AutoConfig.InitialConfiguration": "makes a token as ACL.TokenSet does",
     "AutoEncrypt.Sign": "writes nothing but a serial number",

@@ -19,6 +19,7 @@ import agent.agent
 from agent.config.load import load_config
 from agent.config.version import PACKAGES
 from agent.host.data_dir import DataDir
+from agent.workload_api.methods import WorkloadMethods
 from connect_proxy.proxyless.link import ProgramLink
 from kubernetes_controller.nodes.relay import XdsRelay
 from rpc.grpc.server import GrpcServer
@@ -41,6 +42,11 @@ ELSEWHERE = {
     # gRPC's four libraries, with `lictor connect grpc`.
     f"{_ADS}/StreamAggregatedResources": "system/mesh/proxyless/test_libraries.py",
     "/lictor.mesh.Programs/WatchCredentials": "system/mesh/proxyless/test_libraries.py",
+    # The client that is generated from the standard's file.
+    **{
+        f"/SpiffeWorkloadAPI/{name}": "agent/workload_api/test_listener.py"
+        for name in ("FetchX509SVID", "FetchX509Bundles", "FetchJWTSVID", "FetchJWTBundles", "ValidateJWTSVID")
+    },
     # Real Envoys; lictor's own method carries the messages of one.
     "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs": "system/mesh/live/test_tap.py",
     "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export": "system/mesh/live/test_traffic_stats.py",
@@ -118,6 +124,7 @@ async def test_every_served_method_has_a_test(monkeypatch: pytest.MonkeyPatch) -
     agent.agent.Agent(config, DataDir(config))  # Neither is started, so neither opens a port.
     XdsRelay([], None, "")
     ProgramLink(None, None, None)
+    GrpcServer(WorkloadMethods(None, None).by_path())
     assert len(tables) == places, "a gRPC server is not created here"
     assert {method for table in tables for method in table} == CALLED_HERE | ELSEWHERE.keys()
     assert [file for file in ELSEWHERE.values() if not (ROOT / "tests" / file).is_file()] == []

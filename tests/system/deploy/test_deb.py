@@ -3,6 +3,8 @@
 The machine is a container with a minimal Debian 12, its systemd, and no network. The user is not root, and has sudo.
 """
 
+import os
+
 import pytest
 
 from tests.support.containers.podman import make_debian, podman_shell
@@ -14,13 +16,19 @@ pytestmark = [
     pytest.mark.timeout(3600),
     on_packaging_change,
     pytest.mark.on_change(
-        "agent/host", "agent/on_demand", "docs/installing.md", "docs/upgrading.md", "docs/on-demand.md"
+        "agent/host",
+        "agent/on_demand",
+        "agent/workload_api",
+        "docs/installing.md",
+        "docs/upgrading.md",
+        "docs/on-demand.md",
     ),
 ]
 
 TOOLS = ("systemd-sysv", "systemd-resolved", "dbus", "polkitd", "sudo", "python3", "curl", "man-db")
 PAGE = "docs/installing.md"
 CALL = "curl -s -m 20 127.0.0.1:5000"
+SOCKET, FETCH_JWT = "/run/lictor/workload.sock", "localhost/SpiffeWorkloadAPI/FetchJWTSVID"
 REPORT = """service {
   name = "report"
   port = 8000
@@ -126,6 +134,20 @@ def keep_the_user_of_sidecars_that_need_it(machine):
     type_until_seen(machine, "lictor check", "00-agent-user.conf")
 
 
+def identify_a_unit(machine):
+    service = 'service { name = "job", identity { unit = "job.service" } }'
+    write(machine, "/etc/lictor.d/spiffe.hcl", f'workload_api {{ socket = "{SOCKET}" }}\n{service}')
+    machine.type("sudo systemctl restart lictor")
+    headers = "-H 'content-type: application/grpc' -H 'workload.spiffe.io: true'"
+    fetch = f"curl -si --http2-prior-knowledge --unix-socket {SOCKET} {headers} --data-binary @- {FETCH_JWT}"
+    has_pidfds = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 5)
+    for unit, expected in (("job", "/svc/job"), ("other", "in other.service")):
+        run = f"sudo systemd-run --quiet --pipe --collect --uid=user --unit={unit} {fetch}"
+        command = rf"printf '\0\0\0\0\3\n\1a' | {run} | tr -cd '[:print:]'; echo"
+        type_until_seen(machine, command, expected if has_pidfds else "needs Linux 6.5")
+    machine.type("sudo rm /etc/lictor.d/spiffe.hcl")
+
+
 def resolve_names(machine):
     (settings,) = code_blocks(PAGE, "ini")
     write(machine, "/etc/systemd/resolved.conf.d/consul.conf", settings)
@@ -161,6 +183,7 @@ def test_the_packages_run_a_mesh_under_systemd_and_leave_nothing_behind(machine)
     start_by_hand(machine)
     call_a_sleeping_service_through_envoys(machine)
     hide_secrets_from_sidecars(machine)
+    identify_a_unit(machine)
     resolve_names(machine)
     upgrade(machine)
     keep_the_user_of_sidecars_that_need_it(machine)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
+import tempfile
 import time
 import urllib.request
 from collections import defaultdict
@@ -130,9 +131,17 @@ class Mesh:
 
 
 @contextmanager
-def running_mesh(folder: Path, network: int, wan: int = -1, **settings: Any) -> Iterator[Mesh]:
+def running_mesh(
+    folder: Path, network: int, wan: int = -1, has_workload_api: bool = False, **settings: Any
+) -> Iterator[Mesh]:
     """A mesh without services yet; everything ends with the block. See `three_servers`."""
-    with three_servers(folder, network, wan=wan, connect={"enabled": True}, **settings) as servers:
+    with (
+        three_servers(folder, network, wan=wan, connect={"enabled": True}, **settings) as servers,
+        tempfile.TemporaryDirectory() as shared,
+    ):
+        if has_workload_api:
+            Path(shared).chmod(0o755)  # Other users cannot enter `folder`.
+            settings["workload_api"] = {"socket": f"{shared}/workload.sock"}
         lan = servers[0].ports["serf_lan"]
         agent = Agent(
             folder / "agent",

@@ -62,6 +62,10 @@ class World:
                 return self._judged(self._shared(wanted["Service"]), path)
         return self._judged(self._shared("web"), path)
 
+    def direct_answers(self, instance: str, path: str) -> set[str]:
+        """The same for a caller that dials an instance itself."""
+        return self._judged({instance}, path)
+
     def _through_gateway(self, path: str) -> set[str]:
         """A gateway has routes of its own."""
         for rule in self.entries.get("http-route", EVERYTHING)["Rules"]:

@@ -13,6 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spiffe/go-spiffe/v2/spiffetls/tlsconfig"
+	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
+	"github.com/spiffe/go-spiffe/v2/workloadapi"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -48,8 +51,17 @@ func serve(name, address string) {
 	log.Fatal(must(xds.NewGRPCServer(grpc.Creds(creds), handler)).Serve(listener))
 }
 
-// For the benchmark: mutual TLS with the files in the directory DIRECT_TLS, or else plain text.
+// Mutual TLS with the Workload API's identity SPIFFE_HINT, or the files in the directory DIRECT_TLS; or plain text.
 func ownCredentials() credentials.TransportCredentials {
+	if hint := os.Getenv("SPIFFE_HINT"); hint != "" {
+		pick := func(all []*x509svid.SVID) *x509svid.SVID {
+			return all[slices.IndexFunc(all, func(svid *x509svid.SVID) bool { return svid.Hint == hint })]
+		}
+		source := must(workloadapi.NewX509Source(context.Background(), workloadapi.WithDefaultX509SVIDPicker(pick)))
+		config := tlsconfig.MTLSClientConfig(source, source, tlsconfig.AuthorizeAny())
+		config.ClientAuth, config.GetCertificate = tls.RequireAnyClientCert, tlsconfig.GetCertificate(source)
+		return credentials.NewTLS(config)
+	}
 	directory := os.Getenv("DIRECT_TLS")
 	if directory == "" {
 		return insecure.NewCredentials()
