@@ -11,6 +11,7 @@ from agent.workload_api.attestation import LocalCaller
 from agent.workload_api.credentials import CredentialSources, ServiceCredentials
 from agent.workload_api.messages import X509Svid
 from eventloop.change_counter import ChangeCounter
+from eventloop.fairness import checkpoint
 from mesh.naming import CaIdentity
 from mesh.spiffe.bundles import JWT_USE, compose_key_set, join_der
 from model.errors import UnknownMethod
@@ -111,6 +112,7 @@ class WorkloadIdentities:
         """Return what a caller gets, once that is known. Raises CallError."""
         while (entitlement := self._find_now(caller)) is None:
             await self.changes.wait()
+            await checkpoint()
         return entitlement
 
     def _find_now(self, caller: LocalCaller) -> Entitlement | None:

@@ -39,8 +39,8 @@ def test_every_kind_that_can_be_stored_has_a_struct():
 
 
 def test_the_server_and_the_mesh_spell_no_kind_as_a_literal():
-    # "mesh" is also an ACL resource, and "api-gateway" also a label in DNS names.
-    kinds = {*EntryKind, *ServiceKind} - {"", "mesh", "api-gateway"}
+    # "mesh" is also an ACL resource, "api-gateway" a label in DNS names, and "trust-domain" a key of Envoy's.
+    kinds = {*EntryKind, *ServiceKind} - {"", "mesh", "api-gateway", "trust-domain"}
     literals = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for package in ("server", "mesh", "kv", "connect_proxy")

@@ -32,7 +32,7 @@ from server.query.registry import follow_up, read, write
 from server.spiffe.rows import list_trust_domains, read_bundle, read_jwt_keys
 
 MAX_TRUST_DOMAINS = 50
-FIRST_KEY_TIMEOUT = 3.0
+FIRST_KEY_TIMEOUT = 10.0
 _KEYS_MODULE = "server.spiffe.jwt_keys"
 
 

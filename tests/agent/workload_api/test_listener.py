@@ -134,6 +134,24 @@ def test_an_identity_ends_with_the_token_of_its_registration(client):
     assert client.jwts("a")
 
 
+def test_a_service_from_a_file_comes_first_and_follows_reloads_and_the_agents_token(client):
+    def reload(*services):
+        client.agent.config.write_text(
+            json.dumps({**json.loads(client.agent.config.read_text()), "services": services})
+        )
+        client.manage("PUT", "agent/reload")
+
+    client.callback(reload)
+    reload({"name": "web", "identity": {"user": ME["User"]}})
+    client.register("api")
+    stream = client.watch()
+    assert hints(stream) == ["api"]
+    client.manage("PUT", "agent/token/config_file_service_registration", {"Token": ROOT})
+    assert hints(stream) == ["web", "api"]
+    reload({"name": "web"})
+    assert hints(stream) == ["api"]
+
+
 def test_an_identity_has_its_namespace(client):
     client.manage("PUT", "namespace", {"Name": "shop"})
     client.register("web", Namespace="shop")

@@ -16,7 +16,7 @@ CALLERS = [(domain, path) for domain in DOMAINS for path in ("/billing", "/ns/de
 VALUES = {
     "source.principal": ["*", "*/billing", "*/sa/web", "a.*", "a.example/*", "a.example/billing", "b.example/ns/*"],
     "source.trustDomain": ["*", "a.example", "cluster.local"],
-    "source.namespace": ["*", "default"],
+    "source.namespace": ["*", "default", "shop"],
 }
 
 

@@ -18,7 +18,7 @@ def test_the_guide_works(tmp_path_factory):
         host = Machine(network, "host1", tmp_path_factory.mktemp("guide"))
         host.environment |= {"VAULT_ADDR": "http://127.0.0.1:8200", "VAULT_TOKEN": "operator"}
         host.environment["PATH"] += f":{vault.rpartition('/')[0]}"
-        (host.home / "svid.py").write_text(code_blocks(PAGE, "python")[0])
+        (host.home / "identity.py").write_text(code_blocks(PAGE, "python")[0])
         host.type("lictor cluster init")
         host.type("vault server -dev -dev-root-token-id=operator >vault.log 2>&1 &")
         host.until("vault secrets list", "secret/")
