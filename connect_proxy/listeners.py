@@ -276,7 +276,8 @@ class ProxyListener:
         source = CallerIdentity(service, peer, account_in(caller.uris), address, caller.protocol)
         if not is_allowed(source, authorization):
             state.counters["denied"] += 1
-            log.info("denied by intention: source=%s destination=%s", source, state.service)
+            rule = "policy" if is_federated(peer) else "intention"
+            log.info("denied by %s: source=%s destination=%s", rule, source, state.service)
             return False
         self._callers[downstream] = source
         return True

@@ -193,6 +193,11 @@ def split_spiffe_id(uri: str) -> tuple[str, str]:
     return (match[1], match[2]) if match else ("", "")
 
 
+def to_principal(uri: str) -> str:
+    """Return a SPIFFE ID, or a pattern of them, as policies have it."""
+    return uri.removeprefix("spiffe://") or uri
+
+
 def federated_peer(trust_domain: str) -> str:
     """Return what stands for a federated trust domain where callers are told apart by their peers' names."""
     return CaIdentity(trust_domain).uri

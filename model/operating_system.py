@@ -120,6 +120,16 @@ def open_peer_process(connection: socket.socket) -> tuple[int, int]:
     return _peer_credentials(connection)[0], connection.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
 
 
+def can_open_peer_process() -> bool:
+    """Return whether this kernel supports `open_peer_process`."""
+    left, right = socket.socketpair()
+    with left, right, contextlib.suppress(OSError):
+        if HAS_ABSTRACT_SOCKETS:
+            os.close(open_peer_process(left)[1])
+            return True
+    return False
+
+
 def _peer_credentials(connection: socket.socket) -> tuple[int, ...]:
     return struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII")))
 

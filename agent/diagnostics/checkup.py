@@ -13,6 +13,7 @@ from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
+from agent.diagnostics.spiffe import SpiffeFacts, diagnose_spiffe
 from gossip.attached_members import has_gossip
 from gossip.consul import find_without_namespaces, parse_server
 from gossip.core import Member, Status
@@ -87,6 +88,7 @@ class Facts(NamedTuple):
     is_invited: bool = False
     """Whether the configuration is like that of a client of `lictor cluster join`."""
     loopback: LoopbackFacts = LoopbackFacts()
+    spiffe: SpiffeFacts = SpiffeFacts()
 
     @property
     def has_leader(self) -> bool:
@@ -128,6 +130,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_check_disk(facts),
         *_check_grpc(facts),
         *_check_sidecars(facts),
+        *diagnose_spiffe(facts.spiffe),
         *_check_snapshots(facts),
         *_check_audit_log(facts),
         *security.diagnose_acls(facts.security, facts.node, facts.datacenter),

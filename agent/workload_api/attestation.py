@@ -40,18 +40,22 @@ def attest(connection: socket.socket) -> LocalCaller:
     with contextlib.suppress(KeyError):
         caller = LocalCaller(uid, pwd.getpwuid(uid).pw_name)
     try:
-        return caller._replace(unit=parse_unit(_read_cgroups(connection)))
+        return caller._replace(unit=parse_unit(_read_peer_cgroups(connection), _read_cgroups(1)))
     except OSError as error:
         if error.errno == errno.ENOPROTOOPT:
             return caller._replace(problem="that needs Linux 6.5")
         return caller._replace(problem="the process has ended, or the agent cannot see it")
 
 
-def _read_cgroups(connection: socket.socket) -> str:
+def _read_cgroups(pid: int) -> str:
+    return Path(f"/proc/{pid}/cgroup").read_bytes().decode(errors="replace")
+
+
+def _read_peer_cgroups(connection: socket.socket) -> str:
     """A process ID is reused after its process ends, so what was read counts only if that still runs."""
     pid, descriptor = open_peer_process(connection)
     try:
-        text = Path(f"/proc/{pid}/cgroup").read_bytes().decode(errors="replace")
+        text = _read_cgroups(pid)
         exits = select.poll()
         exits.register(descriptor, select.POLLIN)
         if exits.poll(0):
@@ -61,13 +65,19 @@ def _read_cgroups(connection: socket.socket) -> str:
         os.close(descriptor)
 
 
-def parse_unit(cgroups: str) -> str:
-    """Return the system's service in the text of `/proc/PID/cgroup`, or "".
+def parse_unit(cgroups: str, of_init: str) -> str:
+    """Return the system's service in the text of `/proc/PID/cgroup`, or "". `of_init` is that of process 1.
 
-    That is the first group below the slices. Users and containers may give those below it any names.
+    It is the first group below systemd's root and the slices. Users and containers may give those below it any names.
     """
-    lines = (line.split(":", 2) for line in cgroups.split("\n"))
-    paths = {fields[1]: fields[2] for fields in lines if len(fields) == 3}
-    groups = paths.get("name=systemd", paths.get("", "")).split("/")[1:]
+    path, init = _find_path(cgroups), _find_path(of_init)
+    root = init.removesuffix("init.scope") if init.endswith("/init.scope") else "/"
+    groups = path.removeprefix(root).split("/") if path.startswith(root) else []
     unit = next((group for group in groups if not group.endswith(".slice")), "")
     return unit.removeprefix("_") if unit.endswith(".service") and unit != groups[0] else ""
+
+
+def _find_path(cgroups: str) -> str:
+    lines = (line.split(":", 2) for line in cgroups.split("\n"))
+    paths = {fields[1]: fields[2] for fields in lines if len(fields) == 3}
+    return paths.get("name=systemd", paths.get("", ""))

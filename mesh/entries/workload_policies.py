@@ -10,6 +10,7 @@ from mesh.entries.traffic import regex_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.rules import EXT_AUTHZ, check_extensions, decode_arguments
 from mesh.headers import line_problem
+from mesh.naming import to_principal
 from mesh.policies import conditions as keys
 from mesh.policies.selection import ALLOW_ANY, REGISTRY_ONLY
 from model.errors import RpcError
@@ -17,6 +18,7 @@ from model.go.text import go_quote
 from model.kinds import EntryKind
 from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.workload_policy import (
+    PolicyAlternative,
     PolicyAuthorization,
     PolicyCondition,
     PolicyRule,
@@ -37,7 +39,26 @@ def normalize_policy(entry: WorkloadPolicyConfigEntry) -> WorkloadPolicyConfigEn
     if problem := next(_problems(entry), ""):
         raise RpcError(problem)
     check_extensions(entry.envoy_extensions or ())
-    return msgspec.structs.replace(entry, kind=EntryKind.WORKLOAD_POLICY)
+    if (section := entry.authorization) is not None and section.rules:
+        section = msgspec.structs.replace(section, rules=list(map(_without_schemes, section.rules)))
+    return msgspec.structs.replace(entry, kind=EntryKind.WORKLOAD_POLICY, authorization=section)
+
+
+def _without_schemes(rule: PolicyRule) -> PolicyRule:
+    """Every tool shows a SPIFFE ID with its scheme, with which a principal would match nobody."""
+
+    def convert(item: PolicyCondition) -> PolicyCondition:
+        values, not_values = (texts and list(map(to_principal, texts)) for texts in (item.values, item.not_values))
+        return msgspec.structs.replace(item, values=values, not_values=not_values)
+
+    def convert_all(items: list[PolicyCondition] | None) -> list[PolicyCondition] | None:
+        return items and [convert(item) if item.key == keys.PRINCIPAL else item for item in items]
+
+    sources, operations = (
+        group and [PolicyAlternative(conditions=convert_all(item.conditions)) for item in group]
+        for group in (rule.sources, rule.operations)
+    )
+    return PolicyRule(conditions=convert_all(rule.conditions), operations=operations, sources=sources)
 
 
 def _problems(entry: WorkloadPolicyConfigEntry) -> Iterator[str]:

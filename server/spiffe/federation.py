@@ -5,8 +5,6 @@ import logging
 import ssl
 from functools import partial
 
-import msgspec
-
 from eventloop.backoff import Backoff
 from eventloop.tasks import Tasks
 from http_client.request import Tls
@@ -25,8 +23,9 @@ from server.spiffe.rows import BUNDLES, FetchedBundle, read_bundle, write_row
 
 log = logging.getLogger("lictor.connect.ca")
 
-MIN_REFRESH, MAX_REFRESH = 5.0, 300.0
+MIN_REFRESH, MAX_REFRESH = 5.0, 60.0
 """The bounds of a refresh hint, and of the pauses after failures, in seconds."""
+_NO_KEYS = "the URL serves no key with the use x509-svid or jwt-svid, so nobody of that domain is trusted"
 
 
 async def follow_trust_domains(context: Context) -> None:
@@ -55,18 +54,20 @@ async def _follow(context: Context, entry: TrustDomainConfigEntry) -> None:
         known, now = read_bundle(context.fsm.store, entry), context.now_nanoseconds() // SECOND
         try:
             bundle, hint = await _fetch_bundle(entry, known.bundle)
-        except (RequestFailed, BundleError) as error:
-            pause, text = backoff.next_delay(), ascii(str(error)[:500])[1:-1]
-            row = msgspec.structs.replace(known, failing_since=known.failing_since or now, error=text)
-            if row != known:
-                log.warning("cannot fetch a bundle, keeping the last one: trust_domain=%s error=%s", entry.name, text)
-        else:
             backoff.reset()
-            pause = min(max(hint, MIN_REFRESH), MAX_REFRESH)
-            row = FetchedBundle(known.origin, bundle, (bundle == known.bundle and known.changed_at) or now)
-            if row != known:
-                counts = len(bundle.roots or ()), len(bundle.jwt_keys or ())
-                log.info("fetched a bundle: trust_domain=%s roots=%d jwt_keys=%d", entry.name, *counts)
+            pause, problem = (
+                min(max(hint, MIN_REFRESH), MAX_REFRESH),
+                "" if bundle.roots or bundle.jwt_keys else _NO_KEYS,
+            )
+            changed_at = (bundle == known.bundle and known.changed_at) or now
+        except (RequestFailed, BundleError) as error:
+            pause, problem = backoff.next_delay(), str(error)[:500].encode("unicode_escape").decode()
+            bundle, changed_at = known.bundle, known.changed_at
+        row = FetchedBundle(known.origin, bundle, changed_at, (known.failing_since or now) if problem else 0, problem)
+        if row != known and problem:
+            log.warning("a trust domain has no current bundle: trust_domain=%s error=%s", entry.name, problem)
+        elif row != known:
+            log.info("fetched a bundle: trust_domain=%s roots=%d", entry.name, len(bundle.roots or ()))
         await asyncio.sleep(pause if await _try_write(context, BUNDLES + entry.name, row) else MIN_REFRESH)
 
 

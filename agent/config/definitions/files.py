@@ -11,7 +11,7 @@ from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
 from model.namespaces import Stored, partition_problem, spelled
 from model.scoped_ids import ScopedID
-from model.structs.catalog import CheckType, ServiceDefinition, Weights
+from model.structs.catalog import CheckType, IdentitySelector, ServiceDefinition, Weights
 
 
 class StandaloneCheck(NamedTuple):
@@ -98,6 +98,10 @@ def _convert_stanza(raw: dict[str, Any], cls: type[Wire]) -> dict[str, Any]:
         elif folded == "partition" and cls in (ServiceDefinition, CheckType):
             if problem := partition_problem(_convert_value(value, str)):
                 raise JsonError(f"partition: {problem}")
+        elif folded == "identity" and field is not None and isinstance(value, list) and len(value) > 1:
+            raise JsonError("identity must be one block; for another user, define another instance of the service")
+        elif folded == "user" and cls is IdentitySelector and type(value) is int:
+            converted["User"] = str(value)
         elif field is not None:
             converted[field.name] = _convert_value(value, field.kind)
         else:

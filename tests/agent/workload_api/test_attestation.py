@@ -35,7 +35,12 @@ SESSION = "/user.slice/user-1000.slice/user@1000.service"
     ],
 )
 def test_only_a_service_of_the_system_is_a_unit(cgroups, unit):
-    assert parse_unit(cgroups) == unit
+    assert parse_unit(cgroups, "0::/init.scope\n") == unit
+
+
+def test_in_a_container_with_systemd_only_its_own_units_count():
+    units = [parse_unit(f"0::{root}{WEB}", "0::/lxc/a/init.scope") for root in ("/lxc/a", "/lxc/ab", "")]
+    assert units == ["web.service", "", ""]
 
 
 def test_all_conditions_must_match():
@@ -55,7 +60,7 @@ def test_a_process_id_counts_only_while_the_process_that_connected_runs(monkeypa
     with socket.create_server("", family=socket.AF_UNIX) as listener:
         command = [sys.executable, "-Sc", script, listener.getsockname()[1:]]
         with subprocess.Popen(command, stdin=subprocess.PIPE) as child, listener.accept()[0] as connection:
-            if "6.5" in attest(connection).problem:
+            if not operating_system.can_open_peer_process():
                 pytest.skip("needs Linux 6.5")
             monkeypatch.setattr(Path, "read_bytes", lambda path: f"0::/system.slice/{path.parts[2]}.service".encode())
             assert attest(connection).unit == f"{child.pid}.service"
@@ -67,5 +72,6 @@ def test_a_process_id_counts_only_while_the_process_that_connected_runs(monkeypa
 def test_an_older_kernel_gives_no_unit(monkeypatch):
     monkeypatch.setattr(operating_system, "_SO_PEERPIDFD", 7777)
     left, right = socket.socketpair()
+    assert not operating_system.can_open_peer_process()
     with left, right:
         assert attest(left)[2:] == ("", "that needs Linux 6.5")

@@ -169,7 +169,7 @@ def test_a_federated_bundle_reaches_those_who_want_it_and_intentions_never_apply
     client.callback(client.manage, "DELETE", f"config/trust-domain/{corp.name}")
     assert next(stream).federated_bundles == {"spiffe://corp.example": ssl.PEM_cert_to_DER_cert(corp.root)}
     file = tmp_path / "web.hcl"
-    file.write_text(f'service {{ name = "web", identity {{ user = "{os.getuid()}", trust_domains = [] }} }}')
+    file.write_text(f'service {{ name = "web", identity {{ user = {os.getuid()}, trust_domains = [] }} }}')
     assert client.agent.cli("services", "register", f"-token={ROOT}", str(file)).returncode == 0
     response = next(stream)
     assert not response.federated_bundles
@@ -212,6 +212,13 @@ def test_invalid_calls_are_refused(client):
 def test_an_invalid_identity_is_refused(agent, fields):
     status, body = agent.request("PUT", f"/v1/agent/service/register?token={ROOT}", {"Name": "a", "Port": 1, **fields})
     assert status == 400 and b"identity" in body
+
+
+def test_identities_that_cannot_work_are_reported(client, tmp_path):
+    client.register("web", Identity={"User": "no-such-user"})
+    assert "identity of web: this host has no such user" in str(client.manage("GET", "internal/ui/check"))
+    (file := tmp_path / "web.hcl").write_text('service { name = "web", identity { user = 1 }, identity { user = 2 } }')
+    assert "one block" in client.agent.cli("services", "register", str(file)).stderr
 
 
 def test_a_users_calls_are_limited(client):

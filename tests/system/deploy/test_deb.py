@@ -3,10 +3,9 @@
 The machine is a container with a minimal Debian 12, its systemd, and no network. The user is not root, and has sudo.
 """
 
-import os
-
 import pytest
 
+from model.operating_system import can_open_peer_process
 from tests.support.containers.podman import make_debian, podman_shell
 from tests.support.terminal import code_blocks, type_until_seen
 from tests.system.deploy.conftest import on_packaging_change
@@ -140,11 +139,10 @@ def identify_a_unit(machine):
     machine.type("sudo systemctl restart lictor")
     headers = "-H 'content-type: application/grpc' -H 'workload.spiffe.io: true'"
     fetch = f"curl -si --http2-prior-knowledge --unix-socket {SOCKET} {headers} --data-binary @- {FETCH_JWT}"
-    has_pidfds = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 5)
     for unit, expected in (("job", "/svc/job"), ("other", "in other.service")):
         run = f"sudo systemd-run --quiet --pipe --collect --uid=user --unit={unit} {fetch}"
         command = rf"printf '\0\0\0\0\3\n\1a' | {run} | tr -cd '[:print:]'; echo"
-        type_until_seen(machine, command, expected if has_pidfds else "needs Linux 6.5")
+        type_until_seen(machine, command, expected if can_open_peer_process() else "needs Linux 6.5")
     machine.type("sudo rm /etc/lictor.d/spiffe.hcl")
 
 

@@ -36,6 +36,7 @@ from agent.http.api.ui.checkup_security import (
     find_invalid_authorities,
     read_certificates,
 )
+from agent.http.api.ui.checkup_spiffe import collect_spiffe
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, route
@@ -94,12 +95,13 @@ async def check(request: ApiRequest) -> dict[str, object]:
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        facts, snapshot_agents, backup_age, restricts_proxy_code, loopback = await asyncio.gather(
+        facts, snapshot_agents, backup_age, restricts_proxy_code, loopback, spiffe = await asyncio.gather(
             collect_facts(agent, members, sidecars, sees_nodes),
             _find_snapshot_agents(request),
             _find_backup_age(request),
             _find_proxy_code_gate(request),
             _find_loopback_pods(request),
+            collect_spiffe(request, PROBE_TIMEOUT),
         )
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
     services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
@@ -112,6 +114,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         backup_age=backup_age,
         restricts_proxy_code=restricts_proxy_code,
         loopback=loopback,
+        spiffe=spiffe,
         sync=sync,
     )
     findings = diagnose(facts)

@@ -65,6 +65,9 @@ def test_the_last_good_bundle_reaches_programs_until_its_entry_goes(host, tmp_pa
     host.kill_leader()
     expect_state(host, "status 500")
     assert go("validate", corp.token(), "api") == BILLING
+    assert "no current bundle for corp.example" in host.agent.cli("check").stdout
+    file.write_bytes(bundle_of())
+    expect_state(host, "corp.example 0 0 failing")
     file.write_bytes(bundle_of(*successor.keys))
     go.expect(BILLING, "validate", successor.token(), "api")
     assert "no key of" in go("validate", corp.token(), "api")
@@ -125,7 +128,7 @@ def test_a_sidecar_admits_only_named_foreign_callers_without_local_names(host, t
     web.expect("ok", "get", f"127.0.0.1:{port}", host.id_of("api"))
     assert not is_served(port, billing)
 
-    anyone = {"Conditions": [{"Key": "source.principal", "Values": ["*", "other.example/*"]}]}
+    anyone = {"Conditions": [{"Key": "source.principal", "Values": ["*", "spiffe://other.example/*"]}]}
     host.write("workload-policy", "anyone", Authorization={"Action": "allow", "Rules": [{}, anyone]})
     policy = json.loads(code_blocks("docs/spiffe.md", "json")[0])
     host.write(policy["Kind"], policy["Name"], **policy)
