@@ -75,6 +75,9 @@ def _encode_listener(server: GrpcServerAddress, rules: dict[str, Any], **routes:
         "transport_socket": named_config(TLS_SOCKET, tls),
     }
     address = {"socket_address": {"address": server.host, "port_value": server.port}}
-    return encode(
-        listener_pb2.Listener(name=server.name, address=address, traffic_direction="INBOUND", filter_chains=[chain])
+    # With `filter_chains`, grpcio takes the same listener on a new stream for a change, and drains.
+    # Only it gets a default chain: with one, Java's servers miss changes of their rules.
+    chains: dict[str, Any] = (
+        {"default_filter_chain": chain} if "C-core" in server.library else {"filter_chains": [chain]}
     )
+    return encode(listener_pb2.Listener(name=server.name, address=address, traffic_direction="INBOUND", **chains))

@@ -5,12 +5,10 @@ For each line `TARGET METHOD [HEADER VALUE]...` of its input it makes a call, on
 the number of the status, and then the response or the error.
 """
 
-import re
 import shutil
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,7 +17,6 @@ import grpc
 import pytest
 
 from tests.support.process import free_ports
-from tests.support.runner.retries import report_retry
 from tests.support.tools import need_program
 from tests.support.waiting import until
 from tests.system.clients.fetch import fetch, run
@@ -31,7 +28,8 @@ PYTHON = (sys.executable, "-P", str(HERE / "program.py"))
 shares_commands = pytest.mark.xdist_group("grpc-libraries")
 """For the tests with the fixture `commands`, so that one worker builds them."""
 DENIED, UNAVAILABLE = "PERMISSION_DENIED", "UNAVAILABLE"
-_STALLED_HANDSHAKE = re.compile("Connection closed while performing protocol .*ClientSecurityHandler")
+_JAVA_OPTIONS = "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dkeystore.pkcs12.keyPbeIterationCount=1"
+"""The last is for programs with many targets, see docs/grpc.md: without it, a renewal outlasts handshake timeouts."""
 _CODES = {str(code.value[0]): code.name for code in grpc.StatusCode}
 
 
@@ -50,7 +48,7 @@ def prepare(library, folder):
     classpath = f"{folder}:{(folder / 'classpath').read_text().strip()}"
     compiled = run((need_program("javac"), "-cp", classpath, "Program.java"), folder, {}, 300)
     assert compiled.returncode == 0, compiled.stdout
-    return need_program("java"), "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, "Program"
+    return need_program("java"), *_JAVA_OPTIONS, "-cp", classpath, "Program"
 
 
 class Program:
@@ -58,27 +56,21 @@ class Program:
 
     def __init__(self, command, env, log):
         self.log, self.error, self._lock = log, "", threading.Lock()
-        self._has_stalled = False
         with log.open("ab") as errors:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": errors}
             self.process = subprocess.Popen(command, env=env, text=True, **pipes)
 
     def call(self, target, method="Name", **headers):
         """Return who responds, or the name of the status. A target is a local port, or what follows `xds:///`."""
-        address = f"127.0.0.1:{target}" if isinstance(target, int) else f"xds:///{target}"
+        target = f"127.0.0.1:{target}" if isinstance(target, int) else f"xds:///{target}"
         pairs = (word for name, value in headers.items() for word in (name.replace("_", "-"), value))
         path = method if method.startswith("/") else f"/test.Echo/{method}"
         with self._lock:
-            print(address, path, *pairs, file=self.process.stdin, flush=True)
+            print(target, path, *pairs, file=self.process.stdin, flush=True)
             code, _, text = self.process.stdout.readline().strip().partition(" ")
         if code == "0":
             return text
         self.error = text
-        if _STALLED_HANDSHAKE.search(text) and not self._has_stalled:
-            self._has_stalled = True
-            report_retry(["a handshake that grpc-java did not begin"], text)
-            time.sleep(2)  # Until then it does not reconnect.
-            return self.call(target, method, **headers)
         return _CODES[code]
 
     def count(self, calls, target, method="Name", **headers):

@@ -2,6 +2,7 @@
 
 import itertools
 import signal
+import socket
 import threading
 import time
 from collections import Counter
@@ -10,7 +11,6 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.process import free_ports
-from tests.support.runner.retries import report_retry
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
 from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs, shares_commands
@@ -166,15 +166,9 @@ def no_failed_call(programs):
                     failures[f"{time.strftime('%X')} {source} to {name}: {programs[source].error}"] += 1
 
     def renew_channels():
-        for source, name in itertools.product(LIBRARIES, repeat=2):
-            program, target = programs[source], f"{name}:{number[0] + 1}"
-            if (result := program.call(target)) != name:
-                # A known limit with an unknown cause; see "New channels" in docs/grpc.md.
-                assert result == UNAVAILABLE, (source, name, program.error)
-                assert "java" in (source, name), (source, name, program.error)
-                report_retry([f"a new gRPC channel from {source} to {name}"], program.error)
-                program.expect(name, target)
         number[0] += 1
+        for source, name in itertools.product(LIBRARIES, repeat=2):
+            assert programs[source].call(f"{name}:{number[0]}") == name, (source, programs[source].error)
 
     for source, name in itertools.product(LIBRARIES, repeat=2):
         programs[source].expect(name, f"{name}:1")
@@ -190,7 +184,7 @@ def no_failed_call(programs):
     assert not failures, "\n".join(failures)
 
 
-def test_no_open_channel_fails_while_the_root_rotates_and_the_agent_restarts(mesh, programs):
+def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, programs):
     agent = mesh.agent
     with no_failed_call(programs) as renew_channels:
         config = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
@@ -209,3 +203,16 @@ def test_no_open_channel_fails_while_the_root_rotates_and_the_agent_restarts(mes
     mesh.write("service-intentions", "*", Sources=[{"Name": "*", "Action": "deny"}])
     for library in LIBRARIES:
         programs["go"].expect(DENIED, library)
+
+
+def test_a_restart_of_the_agent_ends_no_handshake_with_a_python_server(mesh, programs):
+    agent, client = mesh.agent, programs["go"]
+    client.expect("python", "python")
+    with socket.create_connection(("127.0.0.1", agent.json("GET", "/v1/agent/service/python")["Port"])) as connection:
+        agent.stop(signal.SIGKILL)
+        agent.start()
+        until(lambda: agent.request("GET", "/v1/catalog/nodes")[0] == 200)
+        mesh.write("service-intentions", "python", Sources=[{"Name": "go", "Action": "deny"}])
+        client.expect(DENIED, "python")  # So the server has got its listener again.
+        with pytest.raises(BlockingIOError):
+            connection.recv(1, socket.MSG_DONTWAIT)
