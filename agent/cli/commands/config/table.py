@@ -5,7 +5,7 @@ from agent.cli.command import FORMAT, JSON_FORMAT, SINCE, TENANT, Command, Flag
 _KINDS = (
     "|api-gateway|exported-services|file-system-certificate|http-route|ingress-gateway|inline-certificate|jwt-provider"
     "|mesh|proxy-defaults|sameness-group|service-defaults|service-intentions|service-resolver|service-router"
-    "|service-splitter|tcp-route|terminating-gateway|workload-policy|"
+    "|service-splitter|tcp-route|terminating-gateway|trust-domain|workload-policy|"
 )
 _KIND = Flag("kind", "Kind of the entry, such as service-defaults.", names=_KINDS)
 _NAME = Flag("name", "Name of the entry: a service, global for proxy-defaults, or mesh for mesh.", names="entry")
