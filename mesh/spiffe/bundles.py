@@ -15,7 +15,7 @@ from jwt.exceptions import PyJWTError
 from model.structs.connect import SpiffeBundle
 
 X509_USE, JWT_USE = "x509-svid", "jwt-svid"
-REFRESH_HINT = 300
+REFRESH_HINT = 60
 """In seconds: ours, and that of a bundle without one."""
 MAX_BYTES = 64 << 10
 """For one bundle. All reach a program in one message, which gRPC limits to 4 MiB."""

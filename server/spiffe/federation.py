@@ -55,10 +55,8 @@ async def _follow(context: Context, entry: TrustDomainConfigEntry) -> None:
         try:
             bundle, hint = await _fetch_bundle(entry, known.bundle)
             backoff.reset()
-            pause, problem = (
-                min(max(hint, MIN_REFRESH), MAX_REFRESH),
-                "" if bundle.roots or bundle.jwt_keys else _NO_KEYS,
-            )
+            pause = min(max(hint, MIN_REFRESH), MAX_REFRESH)
+            problem = "" if bundle.roots or bundle.jwt_keys else _NO_KEYS
             changed_at = (bundle == known.bundle and known.changed_at) or now
         except (RequestFailed, BundleError) as error:
             pause, problem = backoff.next_delay(), str(error)[:500].encode("unicode_escape").decode()

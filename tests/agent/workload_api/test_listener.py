@@ -163,11 +163,11 @@ def test_an_identity_has_its_namespace(client):
 
 def test_a_federated_bundle_reaches_those_who_want_it_and_intentions_never_apply_to_it(client, tmp_path):
     client.register("web")
-    stream, corp = client.watch(), ForeignDomain()
+    stream, corp = client.watch(), ForeignDomain("east.consul")
     assert not next(stream).federated_bundles
     client.manage("PUT", "config", {"Kind": "trust-domain", "Name": corp.name, "Roots": [corp.root]})
     client.callback(client.manage, "DELETE", f"config/trust-domain/{corp.name}")
-    assert next(stream).federated_bundles == {"spiffe://corp.example": ssl.PEM_cert_to_DER_cert(corp.root)}
+    assert next(stream).federated_bundles == {"spiffe://east.consul": ssl.PEM_cert_to_DER_cert(corp.root)}
     file = tmp_path / "web.hcl"
     file.write_text(f'service {{ name = "web", identity {{ user = {os.getuid()}, trust_domains = [] }} }}')
     assert client.agent.cli("services", "register", f"-token={ROOT}", str(file)).returncode == 0
@@ -177,7 +177,8 @@ def test_a_federated_bundle_reaches_those_who_want_it_and_intentions_never_apply
     client.manage("PUT", "config", {"Kind": "service-intentions", "Name": "db", "Sources": [ALLOW_WEB]})
     for uri, expected in (
         (response.svids[0].spiffe_id, True),
-        ("spiffe://CORP.example/ns/default/dc/a/svc/web", False),
+        ("spiffe://EAST.consul/ns/default/dc/a/svc/web", False),
+        ("spiffe://corp.example/ns/default/dc/a/svc/web", False),
     ):
         body = {"Target": "db", "ClientCertURI": uri}
         assert client.manage("POST", "agent/connect/authorize", body)["Authorized"] == expected

@@ -15,7 +15,7 @@ def test_only_public_members_of_known_keys_are_kept():
     unknown = {"kty": "OKP", "use": "jwt-svid"}, {**KEY, "use": "wit-svid"}, {"kty": "EC"}, {"kty": [], "use": {}}
     bundle, hint = parse_bundle(CORP.name, bundle_of({**KEY, "d": "secret"}, ROOT, ROOT, *unknown))
     assert (bundle.roots, hint) == ([CORP.root], 1)
-    assert compose_bundle_document(bundle, 7) == {"keys": [ROOT, KEY], "spiffe_sequence": 7, "spiffe_refresh_hint": 300}
+    assert compose_bundle_document(bundle, 7) == {"keys": [ROOT, KEY], "spiffe_sequence": 7, "spiffe_refresh_hint": 60}
 
 
 @pytest.mark.parametrize("keys", [[], None])

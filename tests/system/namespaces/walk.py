@@ -99,7 +99,7 @@ def bodies_of(path: str, team: Team) -> list:
         return [*plain, *({**body, **own} for body in plain)]
     others = {
         "/v1/agent/check/update/{id}": [{"Status": "critical"}],
-        "/v1/agent/connect/authorize": [{"Target": "web", "ClientCertURI": "spiffe://a/ns/prod/dc/dc1/svc/x"}],
+        "/v1/agent/connect/authorize": [{"Target": "web", "ClientCertURI": "spiffe://a.consul/ns/prod/dc/dc1/svc/x"}],
         "/v1/config": [*entries("x"), *({**entry, **own} for entry in entries("x"))],
         "/v1/connect/intentions": [intention],
         "/v1/connect/intentions/{id}": [intention],

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from agent.http.api.mesh.spiffe import is_federated_domain
+from agent.http.api.mesh.spiffe import is_foreign_domain
 from agent.http.descriptions import ASK, HASH, READ, WAIT, WRITE, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
@@ -160,8 +160,8 @@ async def authorize(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, "ClientCertURI not a valid Service identifier")
     namespace, authz = await request.scope(body.namespace)
     authz.require("service", "write", body.target)
-    if await is_federated_domain(request, identity.trust_domain):
-        return request.json({"Authorized": False, "Reason": "Intentions do not apply to a federated trust domain"})
+    if await is_foreign_domain(request, identity.trust_domain):
+        return request.json({"Authorized": False, "Reason": "Intentions do not apply to a foreign trust domain"})
     entry = IntentionMatchEntry(name=body.target, namespace=spelled(namespace))
     args = IntentionQueryRequest(
         match=IntentionQueryMatch(type="destination", entries=[entry]),

@@ -7,6 +7,7 @@ import msgspec
 from agent.http.descriptions import READ, WRITE, Operation
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from eventloop.imports import import_in_thread
+from mesh.naming import TOP_LEVEL_DOMAIN
 from model.errors import UnknownMethod
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import IndexedSpiffeBundle, JWTKeyRequest, JWTKeyStatus, TrustDomainStatus
@@ -28,8 +29,10 @@ async def _read_bundle(request: ApiRequest) -> IndexedSpiffeBundle:
     return reply
 
 
-async def is_federated_domain(request: ApiRequest, trust_domain: str) -> bool:
-    """Return whether a trust domain has an entry. Raises RpcError."""
+async def is_foreign_domain(request: ApiRequest, trust_domain: str) -> bool:
+    """Return whether a trust domain has an entry, or cannot be that of a cluster. Raises RpcError."""
+    if not trust_domain.endswith(f".{TOP_LEVEL_DOMAIN}"):
+        return True
     try:
         reply = await _read_public(request, "ConnectCA.FederatedBundles")
     except UnknownMethod:
