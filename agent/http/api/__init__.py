@@ -27,7 +27,7 @@ TAGS = {
     "agent.http.api.mesh.intentions": "intentions",
     "agent.http.api.mesh.peering": "peering",
     "agent.http.api.mesh.proxy_traffic": "proxy_traffic",
-    "agent.http.api.mesh.spiffe": "connect",
+    "agent.http.api.mesh.spiffe": "spiffe",
     "agent.http.api.mesh.tap": "tap",
     "agent.http.api.operator.keyring": "keyring",
     "agent.http.api.operator.namespaces": "namespaces",
