@@ -3,12 +3,13 @@
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.flags import Flags
+from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import print_json, print_table
 
 
 def rotate_jwt_key(flags: Flags) -> int:
     """Publish a new key for JWT-SVIDs."""
+    limit_arguments(flags)
     body = {"Revoke": flags["revoke"]} | ({} if flags["delay"] is None else {"Delay": flags["delay"]})
     key = create_client(flags).put("/v1/connect/ca/rotate-jwt-key", body)
     print(f"Published the key {key['ID']}, which signs from {key['SignsFrom']}")
@@ -19,6 +20,7 @@ def rotate_jwt_key(flags: Flags) -> int:
 
 def list_trust_domains(flags: Flags) -> int:
     """List the federated trust domains."""
+    limit_arguments(flags)
     domains = create_client(flags).get("/v1/connect/ca/trust-domains")
     if flags["format"] == "json":
         return print_json(domains)
