@@ -4,7 +4,7 @@ A service has a different name (SNI) in each peer to which it is exported. Mesh 
 on, so here it selects the CAs to use. It proves nothing: a caller that uses a peer's name must present a certificate
 from that peer.
 
-The CAs of two clusters never share a TLS context, so that neither can vouch for the other's services or interfere with
+The CAs of two peers never share a TLS context, so that neither can vouch for the other's services or interfere with
 its certificates. A handshake that turns out to come from a peer restarts with that peer's context: session tickets
 belong to the context that a handshake began with, and a resumed session does not request a certificate again.
 

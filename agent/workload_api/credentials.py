@@ -137,9 +137,8 @@ class _CheckedLeafs(NamedTuple):
     async def call(self, method: str, args: Wire) -> LeafResponse:
         assert isinstance(args, LeafRequest)
         reply: LeafResponse = await self.sources.leafs.call(method, args)
-        (await self.sources.resolve(args.token)).within(stored(args.namespace)).require(
-            "service", "write", args.service
-        )
+        authorizer = await self.sources.resolve(args.token)
+        authorizer.within(stored(args.namespace)).require("service", "write", args.service)
         if reply.certificate.account_uri:  # Without that name, it would escape the policies that deny the account.
             raise PermissionDenied("it is a Kubernetes account's, whose certificates have two names; SPIFFE allows one")
         return reply

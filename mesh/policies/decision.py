@@ -114,7 +114,7 @@ def decide(authorization: Authorization, is_http: bool, facts: Facts) -> Decisio
         (NO_ALLOWANCE, all_of((is_restricted, negate(is_granted), negate(is_named)))),
     )
     if authorization.federated and not authorization.plain:
-        denials.append((NOT_NAMED, evaluator.is_unnamed_foreigner(allowing)))
+        denials.append((NOT_NAMED, evaluator.is_unnamed_federated(allowing)))
     if authorization.policies and not authorization.port:
         denials = [(reason, assume(condition, True)) for reason, condition in denials]
     return Decision([denial for denial in denials if denial[1] is not False], is_restricted, grants)
@@ -140,7 +140,7 @@ class Evaluator(NamedTuple):
                 is_restricted = any_of((is_restricted, self.selects_port(policy)))
         return is_restricted, grants
 
-    def is_unnamed_foreigner(self, policies: Sequence[Policy]) -> Formula:
+    def is_unnamed_federated(self, policies: Sequence[Policy]) -> Formula:
         """Return whether the caller is from a federated trust domain, and no allow policy admits it by its name."""
         domains = self.authorization.federated
         if (is_federated := any_of(self.facts(IsFrom(federated_peer(domain))) for domain in domains)) is False:

@@ -22,17 +22,8 @@ from model.namespaces import ANY_NAMESPACE
 
 DESCRIPTION_FLAGS = (
     *("address", "check-http", "check-interval", "check-tcp", "check-ttl", "id", "kind", "meta", "name", "port"),
-    *(
-        "grpc-native",
-        "identity-unit",
-        "identity-user",
-        "protocol",
-        "sidecar",
-        "socket",
-        "tag",
-        "tagged-address",
-        "upstream",
-    ),
+    *("grpc-native", "protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
+    *("identity-unit", "identity-user"),
 )
 """The flags that describe a service without a file."""
 DEFAULT_INTERVAL = 10 * SECOND
