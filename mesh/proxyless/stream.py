@@ -34,7 +34,11 @@ class WorldStream:
 
     def __init__(self) -> None:
         self._interests = {kind: _Interest() for kind in (LISTENER, ROUTES, CLUSTER, ENDPOINTS)}
-        self._version = 0
+        self._version = self._acknowledged = 0
+        self._is_paced = False
+        self._current: Mapping[str, ListenerResources | None] = {}
+        self._probe = 0
+        """The last response whose only purpose was its acknowledgement."""
 
     @property
     def listeners(self) -> tuple[str, ...]:
@@ -48,8 +52,11 @@ class WorldStream:
 
     def receive(self, request: Message) -> None:
         """Handle a `DiscoveryRequest`; those for other types get no response."""
+        self._is_paced |= "Node" in request.node.user_agent_name
         if (interest := self._interests.get(request.type_url)) is None:
             return
+        if request.response_nonce == str(self._version):
+            self._acknowledged = self._version
         interest.names = tuple(dict.fromkeys(request.resource_names))
         if interest.cached is None:
             interest.cached = frozenset(interest.names if request.version_info else ())
@@ -65,7 +72,27 @@ class WorldStream:
                 interest.rejected.setdefault(name, (interest.sent[name], reason))
 
     def responses(self, listeners: Mapping[str, ListenerResources | None]) -> Iterator[bytes]:
-        """Yield the `DiscoveryResponse`s that are due, given the resources of each listener, or None before those."""
+        """Yield the `DiscoveryResponse`s that are due, given the resources of each listener, or None before those.
+
+        If Node's library unsubscribes from a resource before it has got it, its timer runs on, and after 15 seconds
+        breaks a new subscription for good. So it must have caught up before a resource is withdrawn. It subscribes
+        only after acknowledging, so that takes one more round trip, in which it asks for nothing new.
+        """
+        if self._is_paced and self._withdraws(listeners):
+            yield from self._list_changes(self._current)
+            if self._acknowledged == self._version != self._probe:
+                self._probe = self._version + 1
+                yield self._respond(LISTENER, self._interests[LISTENER].sent)
+            if self._acknowledged != self._version:
+                return
+        self._current = listeners
+        yield from self._list_changes(listeners)
+
+    def _withdraws(self, listeners: Mapping[str, ListenerResources | None]) -> bool:
+        pairs = ((self._current.get(name), listeners.get(name)) for name in self._interests[LISTENER].sent)
+        return any(old.resources.keys() - new.resources.keys() for old, new in pairs if old and new and old is not new)
+
+    def _list_changes(self, listeners: Mapping[str, ListenerResources | None]) -> Iterator[bytes]:
         resources: dict[ResourceKey, bytes] = {}
         fallbacks: dict[ResourceKey, bytes] = {}
         for item in filter(None, listeners.values()):

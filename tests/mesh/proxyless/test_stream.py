@@ -65,3 +65,31 @@ def test_a_rejected_target_does_not_close_the_server_in_the_same_response():
     sent(stream, **listeners)
     ask(stream, LISTENER, *listeners, response_nonce="1", error_detail={"message": "api: invalid"})
     assert (sent(stream, **listeners), list(stream.rejections)) == ([], [(LISTENER, "api")])
+
+
+def leading_to(cluster):
+    return ListenerResources({(LISTENER, "a"): f"to {cluster}".encode(), (CLUSTER, cluster): cluster.encode()}, {}, ())
+
+
+@pytest.mark.parametrize("verdict", [{}, {"error_detail": {"message": "invalid"}}])
+def test_nodes_library_gets_all_that_it_asks_for_before_that_is_withdrawn(verdict):
+    stream, new = WorldStream(), leading_to("new")
+    ask(stream, LISTENER, "a", node={"user_agent_name": "gRPC Node Pure JS"})
+    assert (sent(stream, a=leading_to("old")), sent(stream, a=new)) == ([[b"to old"]], [])
+    ask(stream, LISTENER, "a", response_nonce="1")
+    assert sent(stream, a=new) == [[b"to old"]]
+    ask(stream, CLUSTER, "old")
+    ask(stream, LISTENER, "a", response_nonce="2")
+    assert sent(stream, a=new) == [[b"old"]]
+    ask(stream, CLUSTER, "old", response_nonce="3", **verdict)
+    assert (sent(stream, a=new), sent(stream, a=new)) == ([[b"to old"]], [])
+    ask(stream, LISTENER, "a", response_nonce="4")
+    assert sent(stream, a=new) == [[b"to new"]]
+
+
+@pytest.mark.parametrize(("library", "first"), [("gRPC Go", leading_to("old")), ("Node", having(LISTENER, "a", b"A"))])
+def test_other_libraries_and_other_changes_wait_for_no_acknowledgement(library, first):
+    stream = WorldStream()
+    ask(stream, LISTENER, "a", node={"user_agent_name": library})
+    sent(stream, a=first)
+    assert sent(stream, a=leading_to("new")) == [[b"to new"]]

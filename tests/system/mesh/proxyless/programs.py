@@ -10,10 +10,11 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import grpc
+import psutil
 import pytest
 
 from tests.support.process import free_ports
@@ -87,6 +88,16 @@ class Program:
 
     def expect_message(self, text):
         until(lambda: text in self.log.read_text(), what=text, logs=self.log.read_text)
+
+    @contextmanager
+    def paused(self):
+        """Suspend the program, which is the child of `connect grpc`."""
+        (child,) = psutil.Process(self.process.pid).children()
+        child.suspend()
+        try:
+            yield
+        finally:
+            child.resume()
 
     def stop(self):
         if not self.process.stdout.closed:

@@ -6,7 +6,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -105,7 +105,30 @@ def test_a_header_chooses_the_instance(mesh, programs, library):
     balancer = {"Policy": "ring_hash", "HashPolicies": [{"Field": "header", "FieldValue": "X-User"}]}
     mesh.write("service-resolver", "api", LoadBalancer=balancer)
     client = programs[library]
-    until(lambda: {tuple(client.count(4, "api", x_user=str(user))) for user in range(20)} == {("v1",), ("v2",)})
+
+    def list_results():
+        return {tuple(client.count(4, "api", x_user=str(user))) for user in range(20)}
+
+    until(lambda: list_results() == {("v1",), ("v2",)}, logs=lambda: f"{list_results()} {client.error}")
+
+
+def test_a_busy_client_can_return_to_a_route_that_it_has_missed(mesh, programs):
+    def choose(subset, libraries):
+        mesh.write("service-resolver", "api", Subsets=SUBSETS, DefaultSubset=subset)
+        for library in libraries:
+            programs[library].expect(subset, "api")
+
+    choose("v1", (*LIBRARIES, "v1"))
+    with ExitStack() as pause:
+        for library in LIBRARIES:
+            pause.enter_context(programs[library].paused())
+        choose("v2", ["v1"])
+        choose("v1", ["v1"])
+    time.sleep(1)
+    choose("v2", LIBRARIES)
+    time.sleep(16)  # After 15, gRPC takes a resource that it has asked for in vain for deleted.
+    for library in LIBRARIES:
+        assert programs[library].call("api") == "v2", (library, programs[library].error)
 
 
 @each_library
