@@ -24,7 +24,8 @@ from dnslib import EDNS0, DNSRecord, EDNSOption
 
 from benchmarks.http import register
 from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, running, version_of
-from benchmarks.support.measure import Figure, alternate, free_ports, precise_cpu_seconds
+from benchmarks.support.measure import Figure, alternate, precise_cpu_seconds
+from tests.support.process import free_ports
 
 SOCKETS = 16
 SERVICES = {"api": 10, "web": 100}

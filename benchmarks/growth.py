@@ -19,7 +19,8 @@ from agent.proxies.envoy_binary import find_envoy
 from benchmarks import sidecars, watchers
 from benchmarks.http import LIMITS, put, register
 from benchmarks.support.clusters import LictorCluster, eventually, request, running
-from benchmarks.support.measure import Figure, free_ports, precise_cpu_seconds, print_table
+from benchmarks.support.measure import Figure, precise_cpu_seconds, print_table
+from tests.support.process import free_ports
 
 FACTORS = (1, 10, 100)
 SAME, LINEAR = "the same", "in proportion"

@@ -23,8 +23,9 @@ from benchmarks.support.clusters import (
     request,
     running,
 )
-from benchmarks.support.measure import Figure, alternate, free_ports, precise_cpu_seconds, resident_bytes
+from benchmarks.support.measure import Figure, alternate, precise_cpu_seconds, resident_bytes
 from benchmarks.support.workload import Workload, drive, has_wrk
+from tests.support.process import free_ports
 
 HALF = "half of Consul's"
 TENTH = "a tenth of Consul's"

@@ -23,10 +23,11 @@ from benchmarks.http import counterpart
 from benchmarks.sidecars import Processes, answers
 from benchmarks.support.clusters import eventually, request
 from benchmarks.support.large_mesh import Cost, LargeMesh, Mix, large_mesh
-from benchmarks.support.measure import Figure, free_ports, precise_cpu_seconds, print_table, resident_bytes
+from benchmarks.support.measure import Figure, precise_cpu_seconds, print_table, resident_bytes
 from benchmarks.support.simulated_envoys import until_all
 from eventloop.open_files import raise_file_limit
 from mesh.envoy.bootstrap.config import Address, compose_bootstrap
+from tests.support.process import free_ports
 
 PHASES = ("instance", "service", "route", "rollout", "failover")
 RATE = 5

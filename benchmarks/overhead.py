@@ -18,7 +18,8 @@ from benchmarks.http import counterpart, put
 from benchmarks.sidecars import CLIENTS, Processes, ProxyPath, answers, builtin, mesh, register
 from benchmarks.support.clusters import LictorCluster, eventually, running
 from benchmarks.support.http_load import answer_end
-from benchmarks.support.measure import Figure, alternate, free_ports, memory_together, percentile, precise_cpu_seconds
+from benchmarks.support.measure import Figure, alternate, memory_together, percentile, precise_cpu_seconds
+from tests.support.process import free_ports
 
 RATE = 1000
 _GET = b"GET /1000 HTTP/1.1\r\nHost: web\r\n\r\n"

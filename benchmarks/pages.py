@@ -15,7 +15,8 @@ from typing import Any
 from aiohttp import ClientSession, ClientTimeout, web
 
 from benchmarks.support.clusters import Cluster, LictorCluster, eventually, request, running
-from benchmarks.support.measure import Figure, free_ports, precise_cpu_seconds
+from benchmarks.support.measure import Figure, precise_cpu_seconds
+from tests.support.process import free_ports
 
 SERVICES, INSTANCES = 200, 5
 CHANGES = 20

@@ -20,8 +20,9 @@ from typing import NamedTuple
 from agent.proxies.envoy_binary import find_envoy
 from benchmarks.http import counterpart, put
 from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, request, running
-from benchmarks.support.measure import Figure, free_ports, memory_together, percentile, precise_cpu_seconds
+from benchmarks.support.measure import Figure, memory_together, percentile, precise_cpu_seconds
 from benchmarks.support.workload import Workload, drive
+from tests.support.process import free_ports
 
 CLIENTS = 16
 DIALLERS = 4

@@ -21,8 +21,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from benchmarks.support.measure import free_ports
 from eventloop.launcher import COMMAND_LINE, compose_command
+from tests.support.process import free_ports
 
 START_SECONDS = 60.0
 MAX_CONNECTIONS = min(1_000_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] - 100)

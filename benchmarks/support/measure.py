@@ -2,8 +2,6 @@
 
 import contextlib
 import os
-import random
-import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -107,34 +105,6 @@ def percentile(values: Sequence[float], share: float) -> float:
         raise ValueError("nothing was measured")
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
-
-
-_given: set[int] = set()
-
-
-def free_ports(count: int) -> list[int]:
-    """Return ports of 127.0.0.1 that are free for both TCP and UDP, and were not returned before.
-
-    They are below the ephemeral range: otherwise an outgoing connection could take the port of a member that is briefly
-    down.
-    """
-    found: list[int] = []
-    while len(found) < count:
-        port = random.randrange(10_000, 32_768)
-        if port not in _given and _is_free(port):
-            _given.add(port)
-            found.append(port)
-    return found
-
-
-def _is_free(port: int) -> bool:
-    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-        with socket.socket(socket.AF_INET, kind) as one:
-            try:
-                one.bind(("127.0.0.1", port))
-            except OSError:
-                return False
-    return True
 
 
 def print_table(figures: Sequence[Figure]) -> None:
