@@ -108,7 +108,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             prometheus.wait_for_alert("LictorBackupOld")
             assert "they are due every 1m0s" in host1.refused("lictor check")
 
-            host4.type("lictor cluster stop")
+            host4.power_off()  # After `cluster stop` it would have left, and be no target.
             assert prometheus.wait_for_alert("LictorAgentDown") == ["The agent host4 cannot be scraped"]
             issue_old_certificate(host1, host4)
             small_disk = (
