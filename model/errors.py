@@ -251,6 +251,10 @@ class InvalidReapingSetting(KnownError):
     TEXT = "Invalid Dead"
 
 
+class InvalidKeyDelay(KnownError):
+    TEXT = "Delay: must be from 0s to 720h, and 0s with Revoke"
+
+
 class LockOut(KnownError):
     """A rate limit would leave the operator who sets it unable to work."""
 

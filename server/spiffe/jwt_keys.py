@@ -11,7 +11,7 @@ from mesh.naming import ServiceIdentity, split_spiffe_id
 from mesh.spiffe import jwt_svids, signing_keys
 from mesh.spiffe.signing_keys import without_future, without_retired
 from model.compat.log_formats import LogFormat
-from model.errors import RpcError
+from model.errors import InvalidKeyDelay, RpcError
 from model.go.durations import SECOND
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import IndexedJWTKeys, JWTKeyRequest, JWTSigningKey
@@ -61,7 +61,7 @@ async def rotate_key(context: Context, delay: int | None, revokes: bool) -> JWTS
     if delay is None:
         delay = 0 if revokes else signing_keys.NOTICE
     if not 0 <= delay <= signing_keys.LIFETIME or (revokes and delay):
-        raise RpcError("Delay: must be from 0s to 720h, and 0s with Revoke")
+        raise InvalidKeyDelay
     async with context.ca.jwt_key_edits:
         await confirm_leadership(context)
         kept = [] if revokes else without_future(without_retired(_read(context), _now(context)), _now(context))

@@ -8,7 +8,7 @@ from agent.http.descriptions import READ, WRITE, Operation
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from eventloop.imports import import_in_thread
 from mesh.naming import TOP_LEVEL_DOMAIN
-from model.errors import UnknownMethod
+from model.errors import InvalidKeyDelay, UnknownMethod
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import IndexedSpiffeBundle, JWTKeyRequest, JWTKeyStatus, TrustDomainStatus
 
@@ -33,6 +33,8 @@ async def is_foreign_domain(request: ApiRequest, trust_domain: str) -> bool:
     """Return whether a trust domain has an entry, or cannot be that of a cluster. Raises RpcError."""
     if not trust_domain.endswith(f".{TOP_LEVEL_DOMAIN}"):
         return True
+    if trust_domain == (await _read_public(request, "ConnectCA.Roots")).trust_domain.lower():
+        return False  # The refusal of older servers below is not cached.
     try:
         reply = await _read_public(request, "ConnectCA.FederatedBundles")
     except UnknownMethod:
@@ -91,7 +93,11 @@ async def openid_keys(request: ApiRequest) -> ApiResponse:
 async def rotate_jwt_key(request: ApiRequest) -> Any:
     """Publish a new key for JWT-SVIDs, which signs after `Delay`, by default a day. `Revoke` replaces all at once."""
     args = await request.body(JWTKeyRequest, style="agent", may_be_empty=True)
-    return await request.call("ConnectCA.RotateJWTKey", msgspec.structs.replace(args, datacenter=request.datacenter))
+    args = msgspec.structs.replace(args, datacenter=request.datacenter)
+    try:
+        return await request.call("ConnectCA.RotateJWTKey", args)
+    except InvalidKeyDelay as error:
+        raise HttpError(400, error.text) from None
 
 
 @route("GET", "/v1/connect/ca/trust-domains", Operation(query=READ, answer=list[TrustDomainStatus]))
