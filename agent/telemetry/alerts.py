@@ -1,5 +1,6 @@
 """Prometheus' alerting rules, for the targets of `lictor dashboard -prometheus`."""
 
+import re
 from typing import Any, NamedTuple
 
 from agent.diagnostics.checkup import LOW_DISK, MIN_DISK
@@ -75,6 +76,14 @@ ALERTS = (
         "warning",
     ),
     Alert(
+        "LictorTrustBundleStale",
+        f"consul_mesh_trust_domain_staleness > 0 {_ON_LEADER}",
+        "5m",
+        "$dc has no current bundle for the trust domain $domain",
+        "Its callers fail once it changes its keys. `lictor connect ca trust-domains` shows why.",
+        "warning",
+    ),
+    Alert(
         "LictorServiceFailing",
         f"max by (dc, destination, destination_namespace) "
         f"({_BY_REPORTER} ({_ERRORS}) / {_BY_REPORTER} ({_REQUESTS} > 0 or {_CONNECTIONS} > 0)) > 0.05",
@@ -125,6 +134,4 @@ def compose_rules() -> dict[str, Any]:
 
 
 def _to_template(text: str) -> str:
-    for label in ("dc", "instance", "destination", "service"):
-        text = text.replace(f"${label}", f"{{{{ $labels.{label} }}}}")
-    return text
+    return re.sub(r"\$(\w+)", r"{{ $labels.\1 }}", text)

@@ -59,7 +59,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
         assert host2.type("lictor dashboard -prometheus") == job
         (watcher.home / "prometheus.yml").write_text(job)
         (watcher.home / "lictor-alerts.yml").write_text(rules)
-        assert "10 rules found" in watcher.type("promtool check config prometheus.yml")
+        assert "11 rules found" in watcher.type("promtool check config prometheus.yml")
 
         with Prometheus(tmp_path / "prometheus", job, rules, inside=watcher.host.inside) as prometheus:
             host4.type(f"lictor cluster join {host1.type('lictor cluster invite 2>/dev/null')}")
@@ -107,6 +107,13 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             host1.type(f"lictor kv put consul-snapshot/lock '{lock}'")
             prometheus.wait_for_alert("LictorBackupOld")
             assert "they are due every 1m0s" in host1.refused("lictor check")
+
+            entry = {"Kind": "trust-domain", "Name": "corp.example", "URL": "https://127.0.0.1:1/bundle"}
+            host1.type(f"echo '{json.dumps(entry)}' | lictor config write -")
+            summaries = prometheus.wait_for_alert("LictorTrustBundleStale")
+            assert summaries == ["dc1 has no current bundle for the trust domain corp.example"]
+            host1.type("lictor config delete -kind=trust-domain -name=corp.example")
+            prometheus.until(lambda: "LictorTrustBundleStale" not in dict(prometheus.list_alerts()))
 
             host4.power_off()  # After `cluster stop` it would have left, and be no target.
             assert prometheus.wait_for_alert("LictorAgentDown") == ["The agent host4 cannot be scraped"]
