@@ -1,8 +1,10 @@
 """The federated trust domains whose certificates a sidecar accepts: only those that its policies name."""
 
+from collections.abc import Iterable, Iterator
+
 import msgspec
 
-from mesh.naming import federated_peer
+from mesh.naming import TOP_LEVEL_DOMAIN, federated_peer
 from mesh.policies.authorization import Authorization
 from mesh.policies.federation import list_allowed_principals, named_domain
 from mesh.snapshot.dependencies import Dependency
@@ -10,6 +12,9 @@ from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import IndexedSpiffeBundles
+
+MAX_FOREIGN_ROOTS = 100
+"""Envoy lists the subjects of all roots in each handshake. Beyond 64 KiB, local callers would fail, too."""
 
 
 class FederatedRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
@@ -36,11 +41,25 @@ def add_federated_domains(draft: Draft, authorization: Authorization) -> Authori
     named.difference_update(("", *map(str.lower, authorization.trust_domains)))
     if not named:
         return authorization
-    domains = []
-    for bundle in draft.require(FederatedRoots(draft.datacenter)) or ():
-        if bundle.trust_domain in named and not bundle.roots:
-            draft.add_problem(f"callers from the trust domain {bundle.trust_domain} are refused, as it has no roots")
-        elif bundle.trust_domain in named:
-            draft.peers[bundle.peer] = bundle
-            domains.append(bundle.trust_domain)
-    return msgspec.structs.replace(authorization, federated=tuple(domains))
+    if (known := draft.require(FederatedRoots(draft.datacenter))) is None:
+        return authorization
+    bundles = {bundle.trust_domain: bundle for bundle in known if bundle.trust_domain in named}
+    # Below `.consul` it may be a peer's, in a policy that also selects services which are not exported.
+    unknown = sorted(domain for domain in named - bundles.keys() if not domain.endswith(f".{TOP_LEVEL_DOMAIN}"))
+    refusals = dict.fromkeys(unknown, "it has no trust-domain entry") | dict(_list_unusable(bundles.values()))
+    for domain, reason in refusals.items():
+        draft.add_problem(f"callers from the trust domain {domain} are refused, as {reason}")
+        bundles.pop(domain, None)
+    draft.peers.update((bundle.peer, bundle) for bundle in bundles.values())
+    return msgspec.structs.replace(authorization, federated=tuple(bundles))
+
+
+def _list_unusable(bundles: Iterable[TrustBundle]) -> Iterator[tuple[str, str]]:
+    """Yield trust domains with a reason. A bundle that grows displaces no smaller one."""
+    total = 0
+    for bundle in sorted(bundles, key=lambda item: len(item.roots)):
+        total += len(bundle.roots)
+        if not bundle.roots:
+            yield bundle.trust_domain, "it has no roots"
+        elif total > MAX_FOREIGN_ROOTS:
+            yield bundle.trust_domain, f"the domains in the policies have more than {MAX_FOREIGN_ROOTS} roots together"

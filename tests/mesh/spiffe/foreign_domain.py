@@ -20,9 +20,9 @@ _NUMBERS = itertools.count()
 class ForeignDomain:
     """One key signs certificates and tokens."""
 
-    def __init__(self, name="corp.example"):
+    def __init__(self, name="corp.example", subject=""):
         self.name, self.key, self.key_id = name, ec.generate_private_key(ec.SECP256R1()), f"key-{next(_NUMBERS)}"
-        self._subject = x509.Name.from_rfc4514_string(f"CN={self.key_id}")
+        self._subject = x509.Name.from_rfc4514_string(f"{subject}CN={self.key_id}")
         self._root = self._sign(self.key, [f"spiffe://{name}"], is_ca=True)
         self.root = self._root.public_bytes(Encoding.PEM).decode()
 

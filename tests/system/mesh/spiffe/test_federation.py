@@ -155,3 +155,25 @@ def test_a_sidecar_admits_only_named_foreign_callers_without_local_names(host, t
         host.agent.json("DELETE", "/v1/config/trust-domain/corp.example")
         until(lambda: not is_answered(connection))
     assert not is_served(port, billing)
+
+
+def test_too_many_foreign_roots_cost_no_other_caller_its_handshake(host, tmp_path):
+    host.register("web", Identity=ME)
+    port, web, corp = host.serve("api", "envoy", "tcp"), host.run("go"), ForeignDomain()
+    names = [f"big{number}.example" for number in range(5)]
+    for name in names:
+        host.write("trust-domain", name, Roots=[ForeignDomain(name, f"OU={'x' * 57}," * 7).root for _ in range(32)])
+    host.write("trust-domain", corp.name, Roots=[corp.root])
+    values = [f"{name}/*" for name in (*names, corp.name, "typo.example")]
+    rules = [{}, {"Conditions": [{"Key": "source.principal", "Values": values}]}]
+    host.write("workload-policy", "many", Authorization={"Action": "allow", "Rules": rules})
+
+    until(lambda: is_served(port, corp.client(tmp_path, BILLING)), logs=host.mesh.logs)
+    assert web("get", f"127.0.0.1:{port}", host.id_of("api")) == "ok"
+
+    def expect_warning(text):
+        until(lambda: text in " ".join(host.agent.cli("check").stdout.split()), what=text)
+
+    expect_warning("typo.example are refused, as it has no trust-domain entry")
+    host.write("trust-domain", "typo.example", Roots=[ForeignDomain("typo.example").root])
+    expect_warning("big3.example are refused, as the domains in the policies have more than 100 roots")
