@@ -23,8 +23,9 @@ class LocalCaller(NamedTuple):
 
     def matches(self, selector: IdentitySelector) -> bool:
         """Return whether it meets all conditions, of which there must be one."""
-        user = str(self.uid) if selector.user.isdigit() else self.user
-        return bool(selector.user or selector.unit) and selector.user in ("", user) and selector.unit in ("", self.unit)
+        user = str(self.uid) if (selector.user or "").isdigit() else self.user
+        pairs = [pair for pair in ((selector.user, user), (selector.unit, self.unit)) if pair[0] is not None]
+        return bool(pairs) and all(wanted and wanted == actual for wanted, actual in pairs)
 
     def __str__(self) -> str:
         user = f"{self.user} ({self.uid})" if self.user else self.uid

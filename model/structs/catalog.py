@@ -236,8 +236,9 @@ class IdentitySelector(Wire, frozen=True):
 
     trust_domains: list[str] | None = None
     """The federated ones whose bundles they get; None for all."""
-    unit: str = ""
-    user: str = ""
+    unit: str | None = None
+    user: str | None = None
+    """None for any. An empty name, as from an unset variable, is an error."""
 
 
 class ServiceDefinition(Wire, frozen=True):

@@ -170,11 +170,11 @@ def _validate_identity(definition: ServiceDefinition, identity: IdentitySelector
         raise DefinitionError(f"identity: a {definition.kind} cannot have one")
     if not re.fullmatch(r"(?!\.\.?$)[\w.-]{1,255}", definition.name, re.ASCII):
         raise DefinitionError("identity: in a SPIFFE ID, the service's name may only have letters, digits and .-_")
-    if not (identity.user or identity.unit):
+    if identity.user is None and identity.unit is None:
         raise DefinitionError("identity: needs user, unit or both")
-    if identity.user and not re.fullmatch(r"(?!0\d+$)\w[\w.@$\\-]{0,255}", identity.user, re.ASCII):
+    if identity.user is not None and not re.fullmatch(r"(?!0\d+$)\w[\w.@$\\-]{0,255}", identity.user, re.ASCII):
         raise DefinitionError("identity.user: must be the name or the number of one user")
-    if identity.unit and not re.fullmatch(r"[\w:.@\\-]{1,247}(?<!@)\.service", identity.unit, re.ASCII):
+    if identity.unit is not None and not re.fullmatch(r"[\w:.@\\-]{1,247}(?<!@)\.service", identity.unit, re.ASCII):
         raise DefinitionError('identity.unit: must be the full name of one systemd service, such as "web.service"')
     if len(domains := identity.trust_domains or ()) > 100 or not all(map(is_trust_domain, domains)):
         raise DefinitionError('identity.trust_domains: must be up to 100 names, such as "corp.example"')

@@ -47,7 +47,14 @@ from server.compat.audit_mode import hide_audited
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
 from server.endpoints.mesh.entry_changes import write_entry
-from server.endpoints.mesh.entry_rights import authorize_entry, can_read, can_read_all, require_change, require_read
+from server.endpoints.mesh.entry_rights import (
+    authorize_entry,
+    can_read,
+    can_read_all,
+    require_change,
+    require_read,
+    require_write,
+)
 from server.endpoints.mesh.spiffe import check_trust_domain
 from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, is_foreign, scope
@@ -64,6 +71,7 @@ async def apply(context: Context, args: ConfigEntryRequest, checks_audit: bool =
     if args.entry is None:
         raise RpcError("missing config entry")
     if isinstance(args.entry, TrustDomainConfigEntry):
+        require_write(_place_entry(context, args)[1], args.entry)  # Before its certificates are parsed.
         await import_in_thread("mesh.entries.trust_domains")
     store = context.fsm.store
     entry, authz = _place_entry(context, args)

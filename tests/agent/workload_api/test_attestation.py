@@ -45,9 +45,9 @@ def test_in_a_container_with_systemd_only_its_own_units_count():
 
 def test_all_conditions_must_match():
     caller = LocalCaller(7, "8", "web.service")
-    for user, unit in (("7", ""), ("", "web.service"), ("7", "web.service")):
+    for user, unit in (("7", None), (None, "web.service"), ("7", "web.service")):
         assert caller.matches(IdentitySelector(user=user, unit=unit))
-    for user, unit in (("", ""), ("8", ""), ("7", "db.service"), ("web", "web.service")):
+    for user, unit in ((None, None), ("", "web.service"), ("8", None), ("7", "db.service"), ("web", "web.service")):
         assert not caller.matches(IdentitySelector(user=user, unit=unit))
 
 

@@ -203,6 +203,8 @@ def test_invalid_calls_are_refused(client):
         {"Identity": {}},
         {"Identity": {"User": "*"}},
         {"Identity": {"Unit": "web"}},
+        {"Identity": {"User": "", "Unit": "web.service"}},
+        {"Identity": {**ME, "Unit": ""}},
         {"Identity": {"Unit": "web@.service"}},
         {"Identity": {**ME, "TrustDomains": ["spiffe://a"]}},
         {"Identity": ME, "Name": "a b"},
@@ -213,6 +215,21 @@ def test_invalid_calls_are_refused(client):
 def test_an_invalid_identity_is_refused(agent, fields):
     status, body = agent.request("PUT", f"/v1/agent/service/register?token={ROOT}", {"Name": "a", "Port": 1, **fields})
     assert status == 400 and b"identity" in body
+
+
+def test_an_empty_user_does_not_mean_any(agent, tmp_path):
+    (file := tmp_path / "web.hcl").write_text('service { name = "web", identity { user = "", unit = "a.service" } }')
+    for words in ([str(file)], ["-name=web", "-identity-user=", "-identity-unit=a.service"]):
+        assert "identity.user: must be" in agent.cli("services", "register", f"-token={ROOT}", *words).stderr
+
+
+def test_a_wrong_delay_is_the_callers_error(agent):
+    status, body = agent.request("PUT", f"/v1/connect/ca/rotate-jwt-key?token={ROOT}", {"Delay": "721h"})
+    assert status == 400 and b"Delay: must be from" in body
+
+
+def test_roots_are_parsed_only_for_those_who_may_write_them(agent):
+    assert agent.request("PUT", "/v1/config", {"Kind": "trust-domain", "Name": "a", "Roots": ["no PEM"]})[0] == 403
 
 
 def test_identities_that_cannot_work_are_reported(client, tmp_path):

@@ -74,7 +74,7 @@ def _definition_from_flags(flags: Flags) -> dict[str, Any]:
         name: _parse_tagged_address(name, address) for name, address in flags["tagged-address"].items()
     }
     body["Checks"] = _checks_from_flags(flags)
-    if flags["identity-user"] or flags["identity-unit"]:
+    if flags["identity-user"] is not None or flags["identity-unit"] is not None:
         body["Identity"] = {"User": flags["identity-user"], "Unit": flags["identity-unit"]}
     if flags["grpc-native"]:
         if other := next((name for name in ("sidecar", "upstream", "socket", "kind") if flags[name]), ""):

@@ -291,8 +291,16 @@ Lists the services that peers export to this cluster, in all namespaces.
             Flag("check-interval", "Interval of -check-http and -check-tcp. By default, 10s.", "duration", None),
             Flag("check-tcp", "Check that the service accepts connections at its address and port.", "bool", False),
             Flag("check-ttl", "Add a check that fails unless the service reports within this time.", "duration", None),
-            Flag("identity-unit", "Give this systemd unit the service's identity, through SPIFFE's Workload API."),
-            Flag("identity-user", "Give this user the service's identity; with -identity-unit, only in that unit."),
+            Flag(
+                "identity-unit",
+                "Give this systemd unit the service's identity, through SPIFFE's Workload API.",
+                default=None,
+            ),
+            Flag(
+                "identity-user",
+                "Give this user the service's identity; with -identity-unit, only in that unit.",
+                default=None,
+            ),
             Flag(
                 "grpc-native",
                 "Register a gRPC program without a proxy, which `lictor connect grpc` then runs. With -port, the "

@@ -33,7 +33,8 @@ async def collect_spiffe(request: ApiRequest, timeout: float) -> SpiffeFacts:
 
 
 def _has_unknown_user(selector: IdentitySelector) -> bool:
-    if selector.unit or selector.user.isdigit():  # A unit's dynamic user exists only while that runs.
+    # A unit's dynamic user exists only while that runs.
+    if selector.unit or not selector.user or selector.user.isdigit():
         return False
     try:
         return not pwd.getpwnam(selector.user)
