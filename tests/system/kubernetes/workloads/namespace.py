@@ -104,11 +104,15 @@ class Namespace:
         assert self.call(pod, url).keys() <= {"000", "403"}, url
         return None
 
+    def lictor(self, *words: str, **options: Any) -> str:
+        """Run a command on the server, with the management token."""
+        token = base64.b64decode(self.kubernetes.get("secret", "lictor", "-n", "lictor")["data"]["token"]).decode()
+        command = "lictor", *words, f"-token={token}"
+        return self.kubernetes.kubectl("exec", "-i", "-n", "lictor", "lictor-server-0", "--", *command, **options)
+
     def count(self, destination: str, source: str = "", figures=("Requests", "Connections")) -> int:
         """Add up figures of `lictor stat`, for all pairs whose names begin with `source` and `destination`."""
-        token = base64.b64decode(self.kubernetes.get("secret", "lictor", "-n", "lictor")["data"]["token"]).decode()
-        stat = ("lictor", "stat", f"-token={token}", f"-namespace={self.name}", "-since=1h", "-format=json")
-        rows = json.loads(self.kubernetes.kubectl("exec", "-n", "lictor", "lictor-server-0", "--", *stat))
+        rows = json.loads(self.lictor("stat", f"-namespace={self.name}", "-since=1h", "-format=json"))
         rows = (row for row in rows if row["Source"].startswith(source) and row["Destination"].startswith(destination))
         return sum(row[figure] for row in rows for figure in figures)
 

@@ -1,11 +1,13 @@
 """Probes, ports, jobs and autoscalers work in the mesh as they do without it."""
 
+import json
 import re
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.mesh.spiffe.foreign_domain import ForeignDomain
 from tests.support.kubernetes.real_node import NODE
 from tests.system.kubernetes.installation import SOURCES
 from tests.system.kubernetes.workloads.metrics_api import serve_metrics
@@ -180,3 +182,27 @@ def test_grpc_programs_without_proxies_follow_a_rollout_and_policies(namespace):
         while not changes.done():
             assert call("client", 300) == {"0 api": 300}
         changes.result()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("mode", ["sidecar", "node"])
+def test_a_pod_admits_only_the_foreign_caller_that_a_policy_names(namespace, tmp_path):
+    corp, billing = ForeignDomain(), "spiffe://corp.example/billing"
+    account = f"spiffe://cluster.local/ns/{namespace.name}/sa/client"
+    namespace.apply("web")
+    namespace.apply("only-client")
+    namespace.add_client()
+    namespace.expect_ready(2)
+    policy = {"Action": "allow", "Rules": [{"Conditions": [{"Key": "source.principal", "Values": [billing]}]}]}
+    for entry in (
+        {"Kind": "trust-domain", "Name": corp.name, "Roots": [corp.root]},
+        {"Kind": "workload-policy", "Name": "billing", "Namespace": namespace.name, "Authorization": policy},
+    ):
+        namespace.lictor("config", "write", "-", text=json.dumps(entry))
+
+    url = f"https://{namespace.find_address('web')}:20000/"
+    namespace.expect_answers(OUTSIDE, url, f"--insecure --cert {corp.issue(tmp_path, billing)}")
+    namespace.expect_answers("client", "web/")
+    for names in (["spiffe://corp.example/sales"], [account], ["spiffe://corp.example/sales", account]):
+        statuses = namespace.call(OUTSIDE, url, options=f"--insecure --cert {corp.issue(tmp_path, *names)}")
+        assert statuses and statuses.keys() <= {"000", "403"}, names
