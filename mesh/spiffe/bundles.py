@@ -17,8 +17,9 @@ from model.structs.connect import SpiffeBundle
 X509_USE, JWT_USE = "x509-svid", "jwt-svid"
 REFRESH_HINT = 60
 """In seconds: ours, and that of a bundle without one."""
+MAX_DOCUMENT = 512 << 10
 MAX_BYTES = 64 << 10
-"""For one bundle. All reach a program in one message, which gRPC limits to 4 MiB."""
+"""For what is kept of one bundle. All reach a program in one message, which gRPC limits to 4 MiB."""
 MAX_ROOTS, MAX_SUBJECT = 32, 512
 """Envoy lists the subjects of all roots in each handshake, where they must fit into 64 KiB."""
 _KEY_TYPES: dict[str, type[RSAAlgorithm | ECAlgorithm]] = {"RSA": RSAAlgorithm, "EC": ECAlgorithm}
@@ -39,10 +40,13 @@ class _Document(msgspec.Struct):
     spiffe_refresh_hint: int | None = None
 
 
-def parse_bundle(trust_domain: str, data: bytes) -> tuple[SpiffeBundle, int]:
-    """Return a bundle and its refresh hint. Keys of unknown uses and types are skipped. Raises BundleError."""
-    if len(data) > MAX_BYTES:
-        raise BundleError(f"the bundle has more than {MAX_BYTES} bytes")
+def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> tuple[SpiffeBundle, int]:
+    """Return a bundle and its refresh hint. Raises BundleError.
+
+    Keys of unknown uses and types are skipped, as are roots that have expired by `now`: SPIRE serves those for a day.
+    """
+    if len(data) > MAX_DOCUMENT:
+        raise BundleError(f"the bundle has more than {MAX_DOCUMENT} bytes")
     try:
         document = msgspec.json.decode(data, type=_Document)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
@@ -54,7 +58,9 @@ def parse_bundle(trust_domain: str, data: bytes) -> tuple[SpiffeBundle, int]:
             if use == X509_USE:
                 if not isinstance(chain := key.get("x5c"), list) or not chain:
                     raise BundleError("x5c is missing")
-                roots.append(x509.load_der_x509_certificate(base64.b64decode(chain[0], validate=True)))
+                root = x509.load_der_x509_certificate(base64.b64decode(chain[0], validate=True))
+                if root.not_valid_after_utc.timestamp() >= now:
+                    roots.append(root)
             elif use == JWT_USE:
                 if not isinstance(key_id := key.get("kid"), str) or not key_id or key_id in jwt_keys:
                     raise BundleError("kid is missing, or not unique")
@@ -63,6 +69,8 @@ def parse_bundle(trust_domain: str, data: bytes) -> tuple[SpiffeBundle, int]:
             raise BundleError(f"keys[{number}]: {str(error)[:200]}") from None
     ordered = [jwt_keys[key_id] for key_id in sorted(jwt_keys)]
     bundle = SpiffeBundle(trust_domain=trust_domain, roots=sorted(_check_roots(roots)), jwt_keys=ordered)
+    if len(msgspec.json.encode((bundle.roots, ordered))) > MAX_BYTES:
+        raise BundleError(f"its {len(roots)} roots and {len(ordered)} JWT keys have more than {MAX_BYTES} bytes")
     return bundle, document.spiffe_refresh_hint or REFRESH_HINT
 
 

@@ -25,7 +25,7 @@ log = logging.getLogger("lictor.connect.ca")
 
 MIN_REFRESH, MAX_REFRESH = 5.0, 60.0
 """The bounds of a refresh hint, and of the pauses after failures, in seconds."""
-_NO_KEYS = "the URL serves no key with the use x509-svid or jwt-svid, so nobody of that domain is trusted"
+_NO_KEYS = "the URL serves no valid key with the use x509-svid or jwt-svid, so nobody of that domain is trusted"
 
 
 async def follow_trust_domains(context: Context) -> None:
@@ -53,7 +53,7 @@ async def _follow(context: Context, entry: TrustDomainConfigEntry) -> None:
     while True:
         known, now = read_bundle(context.fsm.store, entry), context.now_nanoseconds() // SECOND
         try:
-            bundle, hint = await _fetch_bundle(entry, known.bundle)
+            bundle, hint = await _fetch_bundle(entry, known.bundle, now)
             backoff.reset()
             pause = min(max(hint, MIN_REFRESH), MAX_REFRESH)
             problem = "" if bundle.roots or bundle.jwt_keys else _NO_KEYS
@@ -78,7 +78,7 @@ async def _try_write(context: Context, key: str, row: FetchedBundle | None) -> b
     return True
 
 
-async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle) -> tuple[SpiffeBundle, int]:
+async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle, now: int) -> tuple[SpiffeBundle, int]:
     """The endpoint is verified by its SPIFFE ID if the entry has one, or else by its host."""
     tls = None
     if entry.endpoint_id:
@@ -92,4 +92,4 @@ async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle) -> t
     response = await fetch(HttpRequest("GET", entry.url, authorities=entry.ca_cert, follow=True), tls=tls)
     if response.status != 200:
         raise RequestFailed(f"the endpoint responded with status {response.status}")
-    return await asyncio.to_thread(parse_bundle, entry.name, response.body)
+    return await asyncio.to_thread(parse_bundle, entry.name, response.body, now)

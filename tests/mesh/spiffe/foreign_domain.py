@@ -20,13 +20,13 @@ _NUMBERS = itertools.count()
 class ForeignDomain:
     """One key signs certificates and tokens."""
 
-    def __init__(self, name="corp.example", subject=""):
+    def __init__(self, name="corp.example", subject="", days=1):
         self.name, self.key, self.key_id = name, ec.generate_private_key(ec.SECP256R1()), f"key-{next(_NUMBERS)}"
         self._subject = x509.Name.from_rfc4514_string(f"{subject}CN={self.key_id}")
-        self._root = self._sign(self.key, [f"spiffe://{name}"], is_ca=True)
+        self._root = self._sign(self.key, [f"spiffe://{name}"], is_ca=True, days=days)
         self.root = self._root.public_bytes(Encoding.PEM).decode()
 
-    def _sign(self, key, names, is_ca=False):
+    def _sign(self, key, names, is_ca=False, days=1):
         now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
         subject = self._subject if is_ca else x509.Name.from_rfc4514_string("O=workload")
         builder = x509.CertificateBuilder(self._subject, subject, key.public_key(), 1 + next(_NUMBERS))
@@ -37,7 +37,7 @@ class ForeignDomain:
             (x509.KeyUsage(not is_ca, False, False, False, False, is_ca, is_ca, False, False), True),
         ):
             builder = builder.add_extension(extension, is_critical)
-        return builder.not_valid_before(now - day).not_valid_after(now + day).sign(self.key, hashes.SHA256())
+        return builder.not_valid_before(now - day).not_valid_after(now + days * day).sign(self.key, hashes.SHA256())
 
     def issue(self, folder, *names):
         """Return a file with a certificate and its key. Strings are URIs."""

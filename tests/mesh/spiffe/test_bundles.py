@@ -1,6 +1,7 @@
 """Bundles that others serve."""
 
 import json
+import time
 
 import pytest
 
@@ -18,6 +19,12 @@ def test_only_public_members_of_known_keys_are_kept():
     assert compose_bundle_document(bundle, 7) == {"keys": [ROOT, KEY], "spiffe_sequence": 7, "spiffe_refresh_hint": 60}
 
 
+def test_expired_roots_count_for_no_limit():
+    data = bundle_of(*(key for _ in range(100) for key in ForeignDomain(days=-0.5).keys), ROOT)
+    bundle, _ = parse_bundle(CORP.name, data, time.time())
+    assert len(data) > 65536 and (bundle.roots, len(bundle.jwt_keys)) == ([CORP.root], 100)
+
+
 @pytest.mark.parametrize("keys", [[], None])
 def test_a_bundle_without_keys_revokes_all(keys):
     bundle, _ = parse_bundle(CORP.name, json.dumps({"keys": keys}).encode())
@@ -30,12 +37,13 @@ def test_a_bundle_without_keys_revokes_all(keys):
         ("not a SPIFFE bundle", b"<html>"),
         ("missing required field `keys`", b"{}"),
         ("not a SPIFFE bundle", b'{"keys": [{"a": ' + b"[" * 30000),
-        ("more than 65536", b" " * 70000),
+        ("more than 524288", b" " * 600_000),
+        ("500 JWT keys have more than 65536", bundle_of(*({**KEY, "kid": str(number)} for number in range(500)))),
         ("more than 32 roots", bundle_of(*(ForeignDomain().keys[0] for _ in range(33)))),
         (r"keys\[1\]: kid", bundle_of(KEY, KEY)),
         (r"keys\[0\]", bundle_of({"use": "jwt-svid", "kty": "RSA", "kid": "short", "n": "__________8", "e": "AQAB"})),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_an_invalid_bundle_is_refused(reason, data):
     with pytest.raises(BundleError, match=reason):

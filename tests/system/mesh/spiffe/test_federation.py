@@ -45,7 +45,7 @@ def test_go_spiffe_reads_the_bundle(host):
 
 def test_the_last_good_bundle_reaches_programs_until_its_entry_goes(host, tmp_path):
     corp, successor, web_ca, file = ForeignDomain(), ForeignDomain(), ForeignDomain(), tmp_path / "bundle.json"
-    file.write_bytes(bundle_of(*corp.keys))
+    file.write_bytes(bundle_of(*corp.keys, ForeignDomain(days=-0.5).keys[0]))
     url = publish(host, file, web_ca.issue(tmp_path, x509.IPAddress(ipaddress.ip_address("127.0.0.1"))))
     host.write("trust-domain", corp.name, URL=url)
     expect_state(host, "unknown authority")
