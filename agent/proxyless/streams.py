@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import logging
+import random
 from collections.abc import Callable
 
 import msgspec
@@ -15,7 +16,7 @@ from agent.proxyless.program import GrpcProgram, WatchedListener
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from mesh.identity.certificates import to_pkcs8
-from mesh.proxyless.bootstrap import PEERS, ProgramCredentials
+from mesh.proxyless.bootstrap import MAX_REQUEST_BYTES, PEERS, ProgramCredentials
 from mesh.proxyless.compose import compose_credentials
 from mesh.proxyless.resources import ResourceKey
 from mesh.proxyless.stream import WorldStream
@@ -26,7 +27,7 @@ from rpc.grpc.status import CallError, Code
 
 log = logging.getLogger("lictor.agent.grpc")
 
-MAX_REQUEST_BYTES, MAX_NAMES, MAX_NAME = 512 << 10, 4096, 1024
+MAX_NAMES, MAX_NAME = 4096, 1024
 MAX_SHOWN_PROBLEMS = 200
 
 
@@ -78,7 +79,7 @@ class DiscoveryStream(_ProgramHandler):
 
     def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None]) -> None:
         super().__init__(program, call, on_close)
-        self._world = WorldStream()
+        self._world = WorldStream(random.getrandbits(48))
         self._process: ListenerKey | None = None
         self._watched: dict[ListenerKey, WatchedListener] = {}
 

@@ -5,17 +5,16 @@ import json
 import ssl
 import sys
 from collections.abc import Sequence
-from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from connect_proxy.proxyless.directory import ProgramDirectory
+from connect_proxy.proxyless.resuming_call import ResumingCall
 from eventloop.backoff import Backoff
 from mesh.proxyless.bootstrap import MAX_STREAMS, ProgramCredentials, Subject
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
 from rpc.grpc.client import ClientCall, start_call
-from rpc.grpc.deferred_handler import DeferredHandler
 from rpc.grpc.relay import RelayedCall
 from rpc.grpc.server import Call, GrpcServer
 from rpc.grpc.status import CallError, Code
@@ -47,7 +46,7 @@ class ProgramLink:
         self._is_connected = asyncio.Event()
         self.is_ready = asyncio.Event()
         self._problems: Sequence[str] = ()
-        self._server = GrpcServer({DISCOVERY_METHOD: partial(DeferredHandler, self._relay)})
+        self._server = GrpcServer({DISCOVERY_METHOD: self._relay})
 
     async def run(self) -> None:
         """Serve until cancelled. Raises CallError or OSError if the program cannot start.
@@ -112,17 +111,15 @@ class ProgramLink:
         call.keep_alive(AGENT_TIMEOUT)
         return call
 
-    async def _relay(self, call: Call) -> RelayedCall:
-        """Hold a stream while the agent is away: after failed ones, gRPC would pause for up to two minutes."""
+    def _relay(self, call: Call) -> RelayedCall:
         if self._streams >= MAX_STREAMS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
         self._streams += 1
-        try:
-            await self._is_connected.wait()
-            return RelayedCall(call, await self._start_call(DISCOVERY_METHOD), self._on_stream_close)
-        except BaseException:
-            self._streams -= 1
-            raise
+        return RelayedCall(call, ResumingCall(self._start_discovery), self._on_stream_close)
+
+    async def _start_discovery(self) -> ClientCall:
+        await self._is_connected.wait()
+        return await self._start_call(DISCOVERY_METHOD)
 
     def _on_stream_close(self, error: CallError | None) -> None:
         self._streams -= 1

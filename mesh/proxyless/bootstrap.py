@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES
 from model.namespaces import Stored
 
 SERVER_PREFIX = "grpc/server?xds.resource.listening_address="
@@ -15,6 +16,8 @@ PEERS = "peers"
 BOOTSTRAP_FILE, SOCKET_FILE, CURRENT = "bootstrap.json", "xds.sock", "current"
 CERTIFICATE_FILE, KEY_FILE = "certificate.pem", "key.pem"
 EXPERIMENTS = "GRPC_EXPERIMENTS"
+RESOURCE_TYPES = (LISTENER, ROUTES, CLUSTER, ENDPOINTS)
+MAX_REQUEST_BYTES = 512 << 10
 MAX_STREAMS = 512
 """Per program. Each process has one for its servers, and one for each target."""
 

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from envoy.service.discovery.v3 import discovery_pb2
 
 from mesh.envoy.messages import Message
-from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES
+from mesh.envoy.resource import CLUSTER, LISTENER
+from mesh.proxyless.bootstrap import RESOURCE_TYPES
 from mesh.proxyless.resources import ListenerResources, ResourceKey, encode
 
 MAX_REASON = 1000
@@ -32,9 +33,10 @@ class _Interest:
 class WorldStream:
     """One stream of a gRPC client."""
 
-    def __init__(self) -> None:
-        self._interests = {kind: _Interest() for kind in (LISTENER, ROUTES, CLUSTER, ENDPOINTS)}
-        self._version = self._acknowledged = 0
+    def __init__(self, version: int = 0) -> None:
+        """Versions count up from `version`. A resumed stream may still get verdicts on its predecessor's."""
+        self._interests = {kind: _Interest() for kind in RESOURCE_TYPES}
+        self._version = self._acknowledged = version
         self._is_paced = False
         self._current: Mapping[str, ListenerResources | None] = {}
         self._probe = 0

@@ -33,7 +33,7 @@ class ClientCall:
         self._flush()
 
     def _flush(self) -> None:
-        if data := self._http.output():
+        if (data := self._http.output()) and not self._writer.is_closing():  # `receive` reports a lost connection.
             self._writer.write(data)
 
     def send(self, message: bytes) -> None:

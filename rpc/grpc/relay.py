@@ -3,13 +3,26 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import Protocol
 
 from eventloop.tasks import Tasks
-from rpc.grpc.client import ClientCall
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
 log = logging.getLogger("lictor.grpc")
+
+
+class ServerCall(Protocol):
+    """The call to the server, such as a `rpc.grpc.client.ClientCall`."""
+
+    def send(self, message: bytes) -> None:
+        """Send a message. A CallError ends the client's call."""
+
+    async def receive(self) -> bytes:
+        """Return the next message. Raises CallError when the call is over."""
+
+    def close(self) -> None:
+        """Abort the call."""
 
 
 class RelayedCall:
@@ -18,7 +31,7 @@ class RelayedCall:
     def __init__(
         self,
         call: Call,
-        server: ClientCall,
+        server: ServerCall,
         on_close: Callable[[CallError | None], None],
         wrap: Callable[[bytes], bytes] = bytes,
     ) -> None:

@@ -7,9 +7,14 @@ import threading
 import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager
+from queue import SimpleQueue
 
+import grpc
 import pytest
+from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
 
+from mesh.envoy.resource import LISTENER
+from mesh.services.native import DISCOVERY_METHOD
 from tests.support.process import free_ports
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
@@ -226,6 +231,23 @@ def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, progr
     mesh.write("service-intentions", "*", Sources=[{"Name": "*", "Action": "deny"}])
     for library in LIBRARIES:
         programs["go"].expect(DENIED, library)
+
+
+def test_a_programs_stream_outlasts_the_agent(mesh, tmp_path_factory):
+    folder, agent, requests = tmp_path_factory.mktemp("x"), mesh.agent, SimpleQueue()
+    mesh.start("beside", *agent.command("connect", "grpc", "-for=go", f"-dir={folder}"))
+    until((folder / "environment").exists)
+    mesh.callback(requests.put, None)
+    with grpc.insecure_channel(f"unix://{folder}/xds.sock") as channel:
+        call = channel.stream_stream(DISCOVERY_METHOD, DiscoveryRequest.SerializeToString, DiscoveryResponse.FromString)
+        responses = call(iter(requests.get, None), timeout=300)
+        requests.put(DiscoveryRequest(type_url=LISTENER, resource_names=["api"]))
+        first = next(responses)
+        agent.stop(signal.SIGKILL)
+        requests.put(DiscoveryRequest(type_url=LISTENER, resource_names=["api", "go"], version_info=first.version_info))
+        agent.start()
+        second = next(responses)
+    assert len(second.resources) == 2 and second.nonce != first.nonce
 
 
 def test_a_restart_of_the_agent_ends_no_handshake_with_a_python_server(mesh, programs):
