@@ -20,7 +20,7 @@ _DOCKERD = {
 
 def need_docker() -> None:
     """Skip unless Docker and Compose are installed."""
-    for program in ("dockerd", "docker", "docker-compose", "containerd", "iptables"):
+    for program in ("dockerd", "docker", "docker-compose", "containerd", "ctr", "iptables"):
         need_program(program)
 
 
@@ -36,6 +36,7 @@ def docker_shell(folder: Path) -> Iterator[Terminal]:
         with enclosure(folder) as prefix, contextlib.closing(Terminal(folder, True, prefix)) as terminal:
             terminal.type("export DOCKER_HOST=unix:///run/docker.sock PATH=$PATH:/usr/sbin")
             terminal.type("containerd --config=containerd.toml </dev/null >containerd.log 2>&1 &")
+            type_until_seen(terminal, "ctr version", "Server:")
             terminal.type("dockerd --config-file=dockerd.json </dev/null >dockerd.log 2>&1 &")
             type_until_seen(terminal, "docker info", "Server Version")
             yield terminal

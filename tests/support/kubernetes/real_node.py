@@ -78,8 +78,13 @@ class RealNode(ControlPlane):
 
     def load(self, archive: Path) -> None:
         """Import images; they replace those of the same names."""
-        ctr = ("ctr", "--connect-timeout=2m", "--namespace=k8s.io")
-        subprocess.run([*self._enclosure, *ctr, "images", "import", archive], check=True)
+        self._run_ctr("images", "import", archive)
+
+    def _run_ctr(self, *words: str | Path) -> str:
+        command = [*self._enclosure, "ctr", "--connect-timeout=2m", "--namespace=k8s.io", *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"{done.stderr}\n{self.logs('containerd')}"
+        return done.stdout
 
     def _start_nodes(self, undo: contextlib.ExitStack) -> None:
         undo.callback(shutil.rmtree, self.folder / "var/lib", ignore_errors=True)
@@ -95,6 +100,8 @@ class RealNode(ControlPlane):
         self._start("containerd", *node, "containerd", "--config=containerd.toml")
         self._start("scheduler", "kube-scheduler", access, "--leader-elect=false", "--secure-port=0")
         self._start("coredns", "coredns")
+        # `ctr` waits for the socket to exist, but fails if that does not listen yet.
+        self.until(lambda: self._run_ctr("version"), "containerd answers")
         self.load(self._archive)
         self._start("kubelet", *node, "kubelet", access, name, "--config=kubelet.json", f"--node-ip={HOST}")
         self.until(lambda: " Ready " in self.kubectl("get", "node", NODE), "the node is ready")
