@@ -239,9 +239,6 @@ func TestSegments(t *testing.T) {
 		located[row.Segment]++
 	}
 	rings, err := client.Operator().KeyringList(nil)
-	if err != nil && strings.Contains(err.Error(), "nodes reported success") {
-		rings, err = client.Operator().KeyringList(nil) // Gossip may miss a member.
-	}
 	must(t, err)
 	check(t, len(rings) == len(names), "%d keyrings", len(rings))
 	for _, ring := range rings {

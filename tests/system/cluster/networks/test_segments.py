@@ -13,6 +13,7 @@ import time
 import pytest
 
 from tests.support.netns import SUBNET, Network
+from tests.support.runner.retries import report_retry
 from tests.support.servers import Cluster, ServerInNamespace
 from tests.support.tools import ROOT
 from tests.support.waiting import until
@@ -20,6 +21,10 @@ from tests.system.clients.fetch import run
 from tests.system.clients.go_build import build
 
 OLD_KEY, NEW_KEY = (base64.b64encode(letter * 32).decode() for letter in (b"a", b"b"))
+
+
+def run_go_client(program, folder):
+    return run([program, "-test.v", "-test.run=TestSegments"], folder, {"HAS_SEGMENTS": "1"}, 250).stdout
 
 
 def start_client(folder, host, segment, address):
@@ -72,8 +77,10 @@ def test_segments_stay_apart_in_one_datacenter(tmp_path):
         assert rendered["NodeMeta"] == {"consul-network-segment": "beta"}
         until(lambda: len(first.json("GET", "/v1/coordinate/nodes")) == 10 + 3 * 3, 180, interval=1)
         with first.on.inside():
-            done = run([program, "-test.v", "-test.run=TestSegments"], tmp_path, {"HAS_SEGMENTS": "1"}, 250)
-        assert "--- PASS: TestSegments" in done.stdout, done.stdout
+            if "nodes reported success" in (output := run_go_client(program, tmp_path)):
+                report_retry(["a keyring query that gossip missed"], output)
+                output = run_go_client(program, tmp_path)
+        assert "--- PASS: TestSegments" in output, output
         for agent in (*cluster.servers, *alpha, *beta):
             assert len(until(lambda: agent.json("GET", "/v1/event/list"))) == 1  # noqa: B023
         while time.monotonic() - began < float(os.environ.get("LICTOR_SEGMENT_SECONDS", 0)):
