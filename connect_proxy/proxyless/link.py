@@ -46,6 +46,7 @@ class ProgramLink:
         self._is_connected = asyncio.Event()
         self.is_ready = asyncio.Event()
         self._problems: Sequence[str] = ()
+        self._is_discovery_failing = False
         self._server = GrpcServer({DISCOVERY_METHOD: self._relay})
 
     async def run(self) -> None:
@@ -115,11 +116,18 @@ class ProgramLink:
         if self._streams >= MAX_STREAMS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
         self._streams += 1
-        return RelayedCall(call, ResumingCall(self._start_discovery), self._on_stream_close)
+        return RelayedCall(call, ResumingCall(self._start_discovery, self._show_discovery), self._on_stream_close)
 
     async def _start_discovery(self) -> ClientCall:
         await self._is_connected.wait()
         return await self._start_call(DISCOVERY_METHOD)
+
+    def _show_discovery(self, failure: str) -> None:
+        """Say it once for all streams."""
+        if bool(failure) != self._is_discovery_failing:
+            self._is_discovery_failing = bool(failure)
+            state = f"fails, and the program keeps its last rules: {failure}" if failure else "works again"
+            say(f"an xDS stream to the agent {state}")
 
     def _on_stream_close(self, error: CallError | None) -> None:
         self._streams -= 1

@@ -33,9 +33,9 @@ _SUBSCRIPTION = Message(_Subscription, version_info=1, node=2, resource_names=3,
 class ResumingCall:
     """A `ServerCall` that repeats the last request of each type on each new connection."""
 
-    def __init__(self, connect: Callable[[], Awaitable[ServerCall]]) -> None:
-        """`connect` may raise CallError."""
-        self._connect = connect
+    def __init__(self, connect: Callable[[], Awaitable[ServerCall]], report: Callable[[str], None]) -> None:
+        """`connect` may raise CallError. `report` gets the reason of each failed retry, and "" when one succeeds."""
+        self._connect, self._report = connect, report
         self._call: ServerCall | None = None
         self._node = b""
         """A library may describe itself only in its first request."""
@@ -57,17 +57,24 @@ class ResumingCall:
 
     async def receive(self) -> bytes:
         """Return the next response, however long the agent is away. Raises CallError."""
-        backoff = Backoff(0.1, 5.0, (0.5, 1.0))
+        backoff, failures = Backoff(0.1, 5.0, (0.5, 1.0)), 0
         while True:
             try:
                 if self._call is None:
                     self._call = await self._connect()
                     for subscription in self._subscriptions.values():
                         self._call.send(_SUBSCRIPTION.encode(subscription))
-                return await self._call.receive()
+                response = await self._call.receive()
             except CallError as error:
                 if error.code in _FINAL:
                     raise
+                failures += 1
+                if failures > 1:
+                    self._report(error.text or error.code.name)
+            else:
+                if failures > 1:
+                    self._report("")
+                return response
             self.close()
             await asyncio.sleep(backoff.next_delay())
 

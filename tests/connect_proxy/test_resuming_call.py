@@ -1,10 +1,19 @@
 """The stream that a gRPC program's command keeps to its agent."""
 
+import asyncio
+import tempfile
+
+import msgspec
 import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest
 
+from connect_proxy.proxyless.directory import ProgramDirectory
+from connect_proxy.proxyless.link import AgentAccess, ProgramLink
 from connect_proxy.proxyless.resuming_call import ResumingCall
 from mesh.envoy.resource import CLUSTER, LISTENER
+from mesh.proxyless.bootstrap import ProgramCredentials, Subject
+from mesh.services.native import DISCOVERY_METHOD
+from rpc.grpc.client import ClientCall, ClientConnection
 from rpc.grpc.status import CallError, Code
 
 
@@ -16,9 +25,14 @@ class Connection:
         self.requests.append(DiscoveryRequest.FromString(message))
 
     async def receive(self):
+        if not self.results:
+            await asyncio.Event().wait()
         if isinstance(result := self.results.pop(0), Code):
             raise CallError(result, "the end")
         return result
+
+    def keep_alive(self, seconds):
+        pass
 
     def close(self):
         self.is_closed = True
@@ -30,7 +44,7 @@ async def test_a_new_connection_gets_the_last_subscriptions_without_verdicts():
     async def connect():
         return connections.pop(0)
 
-    call, node = ResumingCall(connect), {"id": "web", "user_agent_name": "gRPC Go"}
+    call, node = ResumingCall(connect, pytest.fail), {"id": "web", "user_agent_name": "gRPC Go"}
     listeners = {"type_url": LISTENER, "resource_names": ["a", "b"], "version_info": "7"}
     requests = [
         DiscoveryRequest(type_url=LISTENER, resource_names=["a"], node=node),
@@ -49,7 +63,31 @@ async def test_a_new_connection_gets_the_last_subscriptions_without_verdicts():
         await call.receive()
 
 
+async def test_the_command_says_once_that_only_xds_fails_and_when_it_works_again(monkeypatch, capsys):
+    results = [msgspec.json.encode(ProgramCredentials("", "", {})), *[Code.INTERNAL] * 3, b"rules"]
+
+    async def start_call(*_, **__):
+        return Connection(results.pop(0))
+
+    monkeypatch.setattr("connect_proxy.proxyless.link.start_call", start_call)
+    with tempfile.TemporaryDirectory() as folder:
+        directory = ProgramDirectory(folder)
+        link = ProgramLink(AgentAccess(["agent"], None, "", ""), Subject("web"), directory)
+        async with asyncio.TaskGroup() as tasks:
+            task = tasks.create_task(link.run())
+            await link.is_ready.wait()
+            streams = await asyncio.open_unix_connection(directory.socket)
+            program = ClientCall(*streams, ClientConnection(DISCOVERY_METHOD, "localhost", 100, None))
+            assert await program.receive() == b"rules"
+            program.close()
+            task.cancel()
+    assert capsys.readouterr().err.splitlines() == [
+        "lictor: an xDS stream to the agent fails, and the program keeps its last rules: the end",
+        "lictor: an xDS stream to the agent works again",
+    ]
+
+
 @pytest.mark.parametrize(("size", "reason"), [(1, "not a DiscoveryRequest"), (1 << 20, "must not exceed")])
 def test_an_invalid_request_is_refused(size, reason):
     with pytest.raises(CallError, match=reason):
-        ResumingCall(None).send(b"\xff" * size)
+        ResumingCall(None, None).send(b"\xff" * size)
