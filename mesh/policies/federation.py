@@ -19,9 +19,9 @@ def named_domain(principal: str) -> str:
     return domain if slash and domain != ACCOUNT_DOMAIN and is_trust_domain(domain) else ""
 
 
-def list_allowed_principals(policies: Iterable[Policy]) -> Iterator[str]:
-    """Yield the principals in the enforced allow policies."""
-    rules = (rule for policy in policies if policy.action == "allow" and not policy.dry_run for rule in policy.rules)
+def list_policy_principals(policies: Iterable[Policy], action: str) -> Iterator[str]:
+    """Yield the principals in the enforced policies with an action."""
+    rules = (rule for policy in policies if policy.action == action and not policy.dry_run for rule in policy.rules)
     return (value for rule in rules for value in _list_principals(rule.conditions))
 
 

@@ -2,7 +2,7 @@
 
 import base64
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from cryptography import x509
@@ -40,8 +40,16 @@ class _Document(msgspec.Struct):
     spiffe_refresh_hint: int | None = None
 
 
-def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> tuple[SpiffeBundle, int]:
-    """Return a bundle and its refresh hint. Raises BundleError.
+class ParsedBundle(NamedTuple):
+    """What an endpoint has served. It replaces the last bundle even if it has a `problem`."""
+
+    bundle: SpiffeBundle
+    refresh_hint: int
+    problem: str
+
+
+def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> ParsedBundle:
+    """Parse the response of a bundle endpoint. Raises BundleError.
 
     Keys of unknown uses and types are skipped, as are roots that have expired by `now`: SPIRE serves those for a day.
     """
@@ -51,7 +59,7 @@ def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> tuple[Spif
         document = msgspec.json.decode(data, type=_Document)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise BundleError(f"not a SPIFFE bundle: {error}") from None
-    roots, jwt_keys = [], {}
+    roots, jwt_keys, has_expired_root = [], {}, False
     for number, key in enumerate(document.keys or ()):
         use = key.get("use") if str(key.get("kty")) in _KEY_TYPES else None
         try:
@@ -61,6 +69,8 @@ def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> tuple[Spif
                 root = x509.load_der_x509_certificate(base64.b64decode(chain[0], validate=True))
                 if root.not_valid_after_utc.timestamp() >= now:
                     roots.append(root)
+                else:
+                    has_expired_root = True
             elif use == JWT_USE:
                 if not isinstance(key_id := key.get("kid"), str) or not key_id or key_id in jwt_keys:
                     raise BundleError("kid is missing, or not unique")
@@ -71,7 +81,12 @@ def parse_bundle(trust_domain: str, data: bytes, now: float = 0.0) -> tuple[Spif
     bundle = SpiffeBundle(trust_domain=trust_domain, roots=sorted(_check_roots(roots)), jwt_keys=ordered)
     if len(msgspec.json.encode((bundle.roots, ordered))) > MAX_BYTES:
         raise BundleError(f"its {len(roots)} roots and {len(ordered)} JWT keys have more than {MAX_BYTES} bytes")
-    return bundle, document.spiffe_refresh_hint or REFRESH_HINT
+    problem = ""
+    if not roots and has_expired_root:
+        problem = "the URL serves only expired roots, so no certificate of that domain is trusted"
+    elif not roots and not jwt_keys:
+        problem = "the URL serves no valid key with the use x509-svid or jwt-svid, so nobody of that domain is trusted"
+    return ParsedBundle(bundle, document.spiffe_refresh_hint or REFRESH_HINT, problem)
 
 
 def parse_roots(texts: Iterable[str]) -> list[str]:

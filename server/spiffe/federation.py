@@ -8,7 +8,7 @@ from functools import partial
 from eventloop.backoff import Backoff
 from eventloop.tasks import Tasks
 from http_client.request import Tls
-from mesh.spiffe.bundles import BundleError, parse_bundle
+from mesh.spiffe.bundles import BundleError, ParsedBundle, parse_bundle
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
@@ -25,7 +25,6 @@ log = logging.getLogger("lictor.connect.ca")
 
 MIN_REFRESH, MAX_REFRESH = 5.0, 60.0
 """The bounds of a refresh hint, and of the pauses after failures, in seconds."""
-_NO_KEYS = "the URL serves no valid key with the use x509-svid or jwt-svid, so nobody of that domain is trusted"
 
 
 async def follow_trust_domains(context: Context) -> None:
@@ -53,10 +52,9 @@ async def _follow(context: Context, entry: TrustDomainConfigEntry) -> None:
     while True:
         known, now = read_bundle(context.fsm.store, entry), context.now_nanoseconds() // SECOND
         try:
-            bundle, hint = await _fetch_bundle(entry, known.bundle, now)
+            bundle, hint, problem = await _fetch_bundle(entry, known.bundle, now)
             backoff.reset()
             pause = min(max(hint, MIN_REFRESH), MAX_REFRESH)
-            problem = "" if bundle.roots or bundle.jwt_keys else _NO_KEYS
             changed_at = (bundle == known.bundle and known.changed_at) or now
         except (RequestFailed, BundleError) as error:
             pause, problem = backoff.next_delay(), str(error)[:500].encode("unicode_escape").decode()
@@ -78,7 +76,7 @@ async def _try_write(context: Context, key: str, row: FetchedBundle | None) -> b
     return True
 
 
-async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle, now: int) -> tuple[SpiffeBundle, int]:
+async def _fetch_bundle(entry: TrustDomainConfigEntry, known: SpiffeBundle, now: int) -> ParsedBundle:
     """The endpoint is verified by its SPIFFE ID if the entry has one, or else by its host."""
     tls = None
     if entry.endpoint_id:

@@ -14,21 +14,27 @@ ROOT, KEY = CORP.keys
 
 def test_only_public_members_of_known_keys_are_kept():
     unknown = {"kty": "OKP", "use": "jwt-svid"}, {**KEY, "use": "wit-svid"}, {"kty": "EC"}, {"kty": [], "use": {}}
-    bundle, hint = parse_bundle(CORP.name, bundle_of({**KEY, "d": "secret"}, ROOT, ROOT, *unknown))
+    bundle, hint, _ = parse_bundle(CORP.name, bundle_of({**KEY, "d": "secret"}, ROOT, ROOT, *unknown))
     assert (bundle.roots, hint) == ([CORP.root], 1)
     assert compose_bundle_document(bundle, 7) == {"keys": [ROOT, KEY], "spiffe_sequence": 7, "spiffe_refresh_hint": 60}
 
 
 def test_expired_roots_count_for_no_limit():
     data = bundle_of(*(key for _ in range(100) for key in ForeignDomain(days=-0.5).keys), ROOT)
-    bundle, _ = parse_bundle(CORP.name, data, time.time())
-    assert len(data) > 65536 and (bundle.roots, len(bundle.jwt_keys)) == ([CORP.root], 100)
+    bundle, _, problem = parse_bundle(CORP.name, data, time.time())
+    assert len(data) > 65536 and (bundle.roots, len(bundle.jwt_keys), problem) == ([CORP.root], 100, "")
+
+
+def test_only_expired_roots_are_a_problem_but_a_bundle_for_tokens_alone_is_none():
+    bundle, _, problem = parse_bundle(CORP.name, bundle_of(*ForeignDomain(days=-0.5).keys), time.time())
+    assert bundle.jwt_keys and not bundle.roots and "only expired roots" in problem
+    assert not parse_bundle(CORP.name, bundle_of(KEY), time.time()).problem
 
 
 @pytest.mark.parametrize("keys", [[], None])
 def test_a_bundle_without_keys_revokes_all(keys):
-    bundle, _ = parse_bundle(CORP.name, json.dumps({"keys": keys}).encode())
-    assert not bundle.roots and not bundle.jwt_keys
+    bundle, _, problem = parse_bundle(CORP.name, json.dumps({"keys": keys}).encode())
+    assert not bundle.roots and not bundle.jwt_keys and "no valid key" in problem
 
 
 @pytest.mark.parametrize(

@@ -177,3 +177,6 @@ def test_too_many_foreign_roots_cost_no_other_caller_its_handshake(host, tmp_pat
     expect_warning("typo.example are refused, as it has no trust-domain entry")
     host.write("trust-domain", "typo.example", Roots=[ForeignDomain("typo.example").root])
     expect_warning("big3.example are refused, as the domains in the policies have more than 100 roots")
+    rules = [{"Conditions": [{"Key": "source.principal", "Values": ["corp.example/guest", "crop.example/billing"]}]}]
+    host.write("workload-policy", "mistyped", Authorization={"Action": "deny", "Rules": rules})
+    expect_warning("a deny policy names the trust domain crop.example, which has no trust-domain entry")
