@@ -20,7 +20,7 @@ from rpc.grpc.server import Call, GrpcServer
 from rpc.grpc.status import CallError, Code
 
 AGENT_TIMEOUT = 15
-"""Seconds after which a silent host counts as dead."""
+"""Seconds without an acknowledgement after which the agent counts as dead."""
 
 
 class AgentAccess(NamedTuple):
@@ -75,7 +75,8 @@ class ProgramLink:
                     raise
                 effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
                 advice = "; restart this command with a valid token" if code == Code.UNAUTHENTICATED else ""
-                self._show([f"no updates from the agent, {effect}: {error}{advice}"])
+                recent = list(dict.fromkeys(self._problems))[-10:]  # The reasons of one outage may alternate.
+                self._show([*recent, f"no updates from the agent, {effect}: {error}{advice}"])
             if self._is_connected.is_set():
                 backoff.reset()
             self._is_connected.clear()
@@ -84,7 +85,7 @@ class ProgramLink:
 
     async def _follow_credentials(self) -> None:
         call = await self._start_call(CREDENTIALS_METHOD)
-        notice = asyncio.get_running_loop().call_later(10, say, "waiting for a certificate; the agent's log says why")
+        notice = asyncio.get_running_loop().call_later(10, say, "waiting for a certificate from the agent; see its log")
         try:
             while True:
                 credentials = msgspec.json.decode(await call.receive(), type=ProgramCredentials)

@@ -54,7 +54,7 @@ class XdsRelay:
         except CallError:
             self._try_next_server()
             raise
-        server.set_acknowledgement_timeout(SERVER_TIMEOUT)
+        server.keep_alive(SERVER_TIMEOUT)
         if method != pod_proxies.METHOD:
             return RelayedCall(call, server, partial(self._on_close, server))
         self._xds_calls.add(server)

@@ -6,7 +6,6 @@ import ssl
 from collections.abc import Mapping
 
 from eventloop.resolver import connection_target
-from model.operating_system import set_keepalive
 from rpc.contexts import tls_name
 from rpc.grpc.client_connection import ClientConnection
 from rpc.grpc.connection import MAX_MESSAGE
@@ -16,6 +15,8 @@ from rpc.streams import set_acknowledgement_timeout
 
 CONNECT_TIMEOUT = 5.0
 """Connect timeout in seconds, including the handshake."""
+PING_INTERVAL = 10.0
+"""Seconds of silence before a call with `keep_alive` sends a ping."""
 _CHUNK = 64 << 10
 
 
@@ -27,6 +28,7 @@ class ClientCall:
         self._writer = writer
         self._http = http
         self._messages: list[bytes] = []
+        self._ping_timeout: float | None = None
         self._progress = asyncio.Event()
         self._may_receive = asyncio.Event()
         self._may_receive.set()
@@ -67,7 +69,7 @@ class ClientCall:
             if self._http.result is not None:
                 raise self._http.result
             try:
-                data = await self._reader.read(_CHUNK)
+                data = await self._read()
             except OSError as error:
                 raise CallError(Code.UNAVAILABLE, str(error)) from None
             if not data:
@@ -77,16 +79,27 @@ class ClientCall:
             self._progress.set()
         return self._messages.pop(0)
 
-    def set_acknowledgement_timeout(self, seconds: float) -> None:
-        """Close the call if sent data stays unacknowledged by the server for `seconds`."""
-        set_acknowledgement_timeout(self._writer, seconds)
+    async def _read(self) -> bytes:
+        if self._ping_timeout is None:
+            return await self._reader.read(_CHUNK)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(PING_INTERVAL):
+                return await self._reader.read(_CHUNK)
+        self._http.ping()
+        self._flush()
+        try:
+            async with asyncio.timeout(self._ping_timeout):
+                return await self._reader.read(_CHUNK)
+        except TimeoutError:
+            raise CallError(Code.UNAVAILABLE, f"the server has not answered for {self._ping_timeout:g}s") from None
 
-    def keep_alive(self, seconds: int) -> None:
-        """Close the call if the server's host is silent for `seconds`, even while nothing is sent."""
-        self.set_acknowledgement_timeout(seconds)
-        if (connection := self._writer.get_extra_info("socket")) is not None:
-            with contextlib.suppress(OSError), connection.dup() as duplicate:
-                set_keepalive(duplicate, seconds // 3, seconds // 3, 2)
+    def keep_alive(self, seconds: float) -> None:
+        """Make `receive` fail if sent data or a ping stays unacknowledged for `seconds`.
+
+        TCP's keepalive would miss a process that hangs, and a load balancer that has lost its server.
+        """
+        set_acknowledgement_timeout(self._writer, seconds)
+        self._ping_timeout = seconds
 
     def close(self) -> None:
         """Close the connection."""

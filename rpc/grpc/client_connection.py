@@ -77,6 +77,11 @@ class ClientConnection:
         self._is_finished = True
         self._flush()
 
+    def ping(self) -> None:
+        """Ask the server for a sign of life."""
+        if self.result is None:
+            self._http.ping(bytes(8))
+
     def receive(self, data: bytes) -> list[bytes]:
         """Process data from the server; return its messages."""
         messages: list[bytes] = []
