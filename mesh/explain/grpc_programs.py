@@ -44,7 +44,7 @@ def check_native_server(
     port = find_port_number(instance.ports, way.port) or instance.port
     if not (ports := {number for report in own for number in report.server_ports or ()}):
         text = f"{instance.id} has started no xDS server, so nothing at its port {port} enforces intentions"
-        findings.fault("grpc-no-server", text)
+        findings.fault("grpc-no-server", f"{text}; or its xDS stream fails, which its command would say")
     elif failure := next((item for report in own for item in (report.endpoints or {}).items()), None):
         text = f"{instance.id} completes no TLS handshake at {failure[0]}, where callers dial it: {failure[1]}"
         findings.fault("grpc-no-server", text)

@@ -20,6 +20,7 @@ from mesh.explain.explain import explain as explain_call
 from mesh.explain.facts import Call
 from mesh.explain.findings import Explanation, Level
 from mesh.explain.requests import Request
+from mesh.policies.federation import named_domain
 from model.errors import InvalidNamespace
 from model.go.regexp import RegexpError
 from model.names import EntryKey
@@ -65,6 +66,8 @@ def explain(flags: Flags) -> int:
     """Explain one call."""
     if len(flags.arguments) != 2 or not all(flags.arguments):
         raise CommandError("Error: command requires exactly two arguments: the calling and the called service")
+    if "." in named_domain(flags.arguments[0].removeprefix("spiffe://")):
+        raise CommandError("Error: SRC must be a service, not a SPIFFE ID; foreign callers cannot be explained")
     source, destination = map(ServiceRef, flags.arguments)
     call = Call(source, destination, _parse_request(flags), flags["peer"], flags["source-peer"])
     try:
