@@ -10,7 +10,7 @@ from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
 from server.certificate_authority.roots import find_issuer
 from server.server import Server
-from server.spiffe.rows import list_trust_domains, read_bundle
+from server.spiffe.rows import diagnose_bundle, list_trust_domains
 from server.state.store import Store
 
 MAX_NAMESPACE_LABELS = 200
@@ -52,7 +52,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
         metrics.set_gauge("backup.age", age.seconds)
         metrics.set_gauge("backup.interval", age.interval)
     for entry in list_trust_domains(store)[0]:
-        since = read_bundle(store, entry).failing_since
+        since = diagnose_bundle(store, entry, time.time()).failing_since
         metrics.set_gauge("mesh.trust_domain.staleness", float(since and round(time.time() - since)), domain=entry.name)
     root = store.connect_ca.active_root()
     if root is not None:

@@ -5,12 +5,14 @@ domain and a slash; `*` and suffixes name nobody.
 """
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 
 from msgspec.structs import replace
 
-from mesh.naming import ACCOUNT_DOMAIN, is_trust_domain
+from mesh.naming import ACCOUNT_DOMAIN, TOP_LEVEL_DOMAIN, is_trust_domain
 from mesh.policies.authorization import AttributeMatch, Policy, PolicyMatch
-from mesh.policies.conditions import PRINCIPAL
+from mesh.policies.conditions import PRINCIPAL, TRUST_DOMAIN
+from mesh.policies.identities import matches_peer, may_match_domain
 
 
 def named_domain(principal: str) -> str:
@@ -19,14 +21,29 @@ def named_domain(principal: str) -> str:
     return domain if slash and domain != ACCOUNT_DOMAIN and is_trust_domain(domain) else ""
 
 
-def list_policy_principals(policies: Iterable[Policy], action: str) -> Iterator[str]:
-    """Yield the principals in the enforced policies with an action."""
-    rules = (rule for policy in policies if policy.action == action and not policy.dry_run for rule in policy.rules)
+def list_allowed_principals(policies: Iterable[Policy]) -> Iterator[str]:
+    """Yield the principals in the enforced allow policies."""
+    rules = (rule for policy in policies if policy.action == "allow" and not policy.dry_run for rule in policy.rules)
     return (value for rule in rules for value in _list_principals(rule.conditions))
 
 
 def _list_principals(conditions: Iterable[AttributeMatch]) -> Iterator[str]:
     return (value for condition in conditions if condition.attribute == PRINCIPAL for value in condition.values)
+
+
+def may_be_peer(value: str) -> bool:
+    """Return whether a domain or a principal may be a peer's, which only the proxies of exported services know."""
+    return value.partition("/")[0].endswith(f".{TOP_LEVEL_DOMAIN}")
+
+
+def list_unmatched_values(policy: Policy, domains: Collection[str]) -> Iterator[str]:
+    """Yield the principals and trust domains in a policy that match no caller of some domains, or of a peer."""
+    for condition in (item for rule in policy.rules for item in rule.conditions):
+        if condition.attribute in (PRINCIPAL, TRUST_DOMAIN):
+            matches = may_match_domain if condition.attribute == PRINCIPAL else partial(matches_peer, TRUST_DOMAIN)
+            for value in condition.values:
+                if not may_be_peer(value) and not any(matches(value, domain) for domain in domains):
+                    yield value
 
 
 def narrow_to_named(policy: Policy, domains: Collection[str]) -> Policy:

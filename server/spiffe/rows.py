@@ -3,6 +3,7 @@
 import hashlib
 
 import msgspec
+from cryptography import x509
 
 from model.commands import CommandType
 from model.kinds import EntryKind
@@ -45,6 +46,17 @@ def read_bundle(store: Store, entry: TrustDomainConfigEntry) -> FetchedBundle:
     if text and (row := msgspec.json.decode(text, type=FetchedBundle)).origin == origin:
         return row
     return FetchedBundle(origin, SpiffeBundle(trust_domain=entry.name, roots=entry.roots))
+
+
+def diagnose_bundle(store: Store, entry: TrustDomainConfigEntry, now: float) -> FetchedBundle:
+    """Like `read_bundle`, but fixed roots count as failing once all have expired."""
+    row, expired_at = read_bundle(store, entry), 0
+    if entry.url:
+        return row
+    for root in (item for text in entry.roots or () for item in x509.load_pem_x509_certificates(text.encode())):
+        if (expired_at := max(expired_at, int(root.not_valid_after_utc.timestamp()))) >= now:
+            return row
+    return msgspec.structs.replace(row, failing_since=expired_at, error="all its Roots have expired")
 
 
 def list_trust_domains(store: Store, watch: Watch | None = None) -> tuple[list[TrustDomainConfigEntry], int]:

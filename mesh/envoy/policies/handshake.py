@@ -17,7 +17,7 @@ from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
 from mesh.policies.conditions import PORT, PRINCIPAL
 from mesh.policies.decision import NO_ALLOWANCE, Atom, HasValue, IsApproved, decide, is_identity
-from mesh.policies.federation import list_policy_principals, named_domain
+from mesh.policies.federation import list_allowed_principals, named_domain
 from mesh.policies.formulas import UNKNOWN, Formula, Term, find_necessary
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.structs.catalog import ServiceRef
@@ -48,7 +48,7 @@ def _admitted_with_federated(authorization: Authorization) -> tuple[str, ...]:
         return (NOBODY,)
     in_mesh = msgspec.structs.replace(authorization, federated=())
     others = admitted_identities(in_mesh) or map(naming.trust_domain_pattern, in_mesh.trust_domains)
-    principals = dict.fromkeys(list_policy_principals(authorization.policies, "allow"))
+    principals = dict.fromkeys(list_allowed_principals(authorization.policies))
     named = (item for item in principals if named_domain(item) in authorization.federated)
     return *others, *(foreign_expression(PRINCIPAL, item) for item in named)
 

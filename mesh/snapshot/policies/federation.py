@@ -4,9 +4,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from mesh.naming import TOP_LEVEL_DOMAIN, federated_peer
+from mesh.naming import ACCOUNT_DOMAIN, federated_peer
 from mesh.policies.authorization import Authorization
-from mesh.policies.federation import list_policy_principals, named_domain
+from mesh.policies.federation import list_allowed_principals, list_unmatched_values, may_be_peer, named_domain
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import TrustBundle
@@ -37,14 +37,17 @@ class FederatedRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
 
 def add_federated_domains(draft: Draft, authorization: Authorization) -> Authorization:
     """Add those domains to an authorization, and their roots to the draft. A peer's domain remains the peer's."""
-    if not (named := _find_foreign_domains(authorization, "allow")):
+    own = tuple(map(str.lower, authorization.trust_domains))
+    principals = list_allowed_principals(authorization.policies)
+    # A domain with capitals has no entry, and so gets a warning.
+    named = {value.partition("/")[0] for value in principals if named_domain(value.lower()) not in ("", *own)}
+    if not named:
         return authorization
     if (known := draft.require(FederatedRoots(draft.datacenter))) is None:
         return authorization
     bundles = {bundle.trust_domain: bundle for bundle in known if bundle.trust_domain in named}
-    for domain in _list_unknown(_find_foreign_domains(authorization, "deny") - named, known):
-        draft.add_problem(f"a deny policy names the trust domain {domain}, which has no trust-domain entry")
-    unknown = _list_unknown(named, known)
+    _check_denials(draft, authorization, (ACCOUNT_DOMAIN, *own, *(bundle.trust_domain for bundle in known)))
+    unknown = sorted(domain for domain in named - bundles.keys() if not may_be_peer(domain))
     refusals = dict.fromkeys(unknown, "it has no trust-domain entry") | dict(_list_unusable(bundles.values()))
     for domain, reason in refusals.items():
         draft.add_problem(f"callers from the trust domain {domain} are refused, as {reason}")
@@ -53,15 +56,11 @@ def add_federated_domains(draft: Draft, authorization: Authorization) -> Authori
     return msgspec.structs.replace(authorization, federated=tuple(bundles))
 
 
-def _find_foreign_domains(authorization: Authorization, action: str) -> set[str]:
-    named = set(map(named_domain, list_policy_principals(authorization.policies, action)))
-    return named.difference(("", *map(str.lower, authorization.trust_domains)))
-
-
-def _list_unknown(domains: set[str], known: Iterable[TrustBundle]) -> list[str]:
-    """One below `.consul` may be a peer's, in a policy that also selects services which are not exported."""
-    unknown = domains.difference(bundle.trust_domain for bundle in known)
-    return sorted(domain for domain in unknown if not domain.endswith(f".{TOP_LEVEL_DOMAIN}"))
+def _check_denials(draft: Draft, authorization: Authorization, domains: tuple[str, ...]) -> None:
+    """A mistyped domain would admit the caller that was to be denied."""
+    for policy in authorization.policies:
+        if policy.action == "deny" and (value := next(list_unmatched_values(policy, domains), "")):
+            draft.add_problem(f"the policy {policy.name} denies {value[:200]!r}, which matches no possible caller")
 
 
 def _list_unusable(bundles: Iterable[TrustBundle]) -> Iterator[tuple[str, str]]:

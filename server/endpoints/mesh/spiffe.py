@@ -29,7 +29,7 @@ from server.certificate_authority.builtin import NOT_INITIALIZED
 from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import follow_up, read, write
-from server.spiffe.rows import list_trust_domains, read_bundle, read_jwt_keys
+from server.spiffe.rows import diagnose_bundle, list_trust_domains, read_bundle, read_jwt_keys
 
 MAX_TRUST_DOMAINS = 50
 FIRST_KEY_TIMEOUT = 10.0
@@ -127,7 +127,7 @@ def trust_domains(context: Context, args: DCSpecificRequest, watch: Watch | None
 
 
 def _describe(context: Context, entry: TrustDomainConfigEntry) -> TrustDomainStatus:
-    row = read_bundle(context.fsm.store, entry)
+    row = diagnose_bundle(context.fsm.store, entry, context.now_nanoseconds() // SECOND)
     return TrustDomainStatus(
         name=entry.name,
         url=entry.url,

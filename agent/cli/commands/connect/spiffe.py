@@ -30,8 +30,8 @@ def list_trust_domains(flags: Flags) -> int:
 
 
 def _describe_state(row: dict[str, Any]) -> str:
-    if not row["URL"]:
-        return "fixed roots"
     if row["Error"]:
         return f"failing since {row['FailingSince']}: {row['Error']}"
+    if not row["URL"]:
+        return "fixed roots"
     return f"current, unchanged since {row['ChangedAt']}" if row["ChangedAt"] else "not fetched yet"

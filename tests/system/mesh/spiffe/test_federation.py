@@ -157,6 +157,10 @@ def test_a_sidecar_admits_only_named_foreign_callers_without_local_names(host, t
     assert not is_served(port, billing)
 
 
+def expect_warning(host, text):
+    until(lambda: text in " ".join(host.agent.cli("check").stdout.split()), what=text)
+
+
 def test_too_many_foreign_roots_cost_no_other_caller_its_handshake(host, tmp_path):
     host.register("web", Identity=ME)
     port, web, corp = host.serve("api", "envoy", "tcp"), host.run("go"), ForeignDomain()
@@ -171,12 +175,29 @@ def test_too_many_foreign_roots_cost_no_other_caller_its_handshake(host, tmp_pat
     until(lambda: is_served(port, corp.client(tmp_path, BILLING)), logs=host.mesh.logs)
     assert web("get", f"127.0.0.1:{port}", host.id_of("api")) == "ok"
 
-    def expect_warning(text):
-        until(lambda: text in " ".join(host.agent.cli("check").stdout.split()), what=text)
-
-    expect_warning("typo.example are refused, as it has no trust-domain entry")
+    expect_warning(host, "typo.example are refused, as it has no trust-domain entry")
     host.write("trust-domain", "typo.example", Roots=[ForeignDomain("typo.example").root])
-    expect_warning("big3.example are refused, as the domains in the policies have more than 100 roots")
-    rules = [{"Conditions": [{"Key": "source.principal", "Values": ["corp.example/guest", "crop.example/billing"]}]}]
-    host.write("workload-policy", "mistyped", Authorization={"Action": "deny", "Rules": rules})
-    expect_warning("a deny policy names the trust domain crop.example, which has no trust-domain entry")
+    expect_warning(host, "big3.example are refused, as the domains in the policies have more than 100 roots")
+
+
+def test_check_warns_of_mistyped_domains_and_of_expired_fixed_roots(host):
+    def write(action, key, *values):
+        rules = [{"Conditions": [{"Key": f"source.{key}", "Values": values}]}]
+        host.write("workload-policy", action, Authorization={"Action": action, "Rules": rules})
+
+    host.serve("api", "envoy", "tcp")
+    expired = ForeignDomain(days=-0.5).root
+    host.write("trust-domain", "corp.example", Roots=[expired, ForeignDomain().root])
+    write("allow", "principal", "Corp.example/*")
+    expect_warning(host, "Corp.example are refused")
+    write("allow", "principal", "corp.example/*")
+    for value in ("crop.example/a", "Corp.example/a", "crop*", "corp.example"):
+        write("deny", "principal", "corp.example/a", "corp*", "*/a", "cluster.local/ns/a/sa/b", "x.consul/*", value)
+        expect_warning(host, f"denies '{value}', which matches no possible caller")
+    write("deny", "trustDomain", "corp.example", "*.example", "crop.example")
+    expect_warning(host, "denies 'crop.example'")
+
+    assert "failing" not in host.agent.cli("connect", "ca", "trust-domains").stdout
+    host.write("trust-domain", "corp.example", Roots=[expired])
+    expect_warning(host, "no current bundle for corp.example")
+    assert "all its Roots have expired" in host.agent.cli("connect", "ca", "trust-domains").stdout
