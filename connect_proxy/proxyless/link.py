@@ -21,6 +21,7 @@ from rpc.grpc.status import CallError, Code
 
 AGENT_TIMEOUT = 15
 """Seconds without an acknowledgement after which the agent counts as dead."""
+_NO_CERTIFICATE = "waiting for a certificate from the agent; see its log"
 
 
 class AgentAccess(NamedTuple):
@@ -75,8 +76,7 @@ class ProgramLink:
                     raise
                 effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
                 advice = "; restart this command with a valid token" if code == Code.UNAUTHENTICATED else ""
-                recent = list(dict.fromkeys(self._problems))[-10:]  # The reasons of one outage may alternate.
-                self._show([*recent, f"no updates from the agent, {effect}: {error}{advice}"])
+                self._show_outage(f"no updates from the agent, {effect}: {error}{advice}")
             if self._is_connected.is_set():
                 backoff.reset()
             self._is_connected.clear()
@@ -85,7 +85,7 @@ class ProgramLink:
 
     async def _follow_credentials(self) -> None:
         call = await self._start_call(CREDENTIALS_METHOD)
-        notice = asyncio.get_running_loop().call_later(10, say, "waiting for a certificate from the agent; see its log")
+        notice = asyncio.get_running_loop().call_later(10, self._show_outage, _NO_CERTIFICATE)
         try:
             while True:
                 credentials = msgspec.json.decode(await call.receive(), type=ProgramCredentials)
@@ -105,6 +105,11 @@ class ProgramLink:
             if problem not in self._problems:
                 say(problem)
         self._problems = problems
+
+    def _show_outage(self, problem: str) -> None:
+        """The reasons of one outage may alternate, so the last ones are remembered."""
+        if problem not in self._problems:
+            self._show([*self._problems[-10:], problem])
 
     async def _start_call(self, method: str) -> ClientCall:
         addresses, tls, server_name, token = self._access

@@ -63,11 +63,14 @@ async def test_a_new_connection_gets_the_last_subscriptions_without_verdicts():
         await call.receive()
 
 
-async def test_the_command_says_once_that_only_xds_fails_and_when_it_works_again(monkeypatch, capsys):
-    results = [msgspec.json.encode(ProgramCredentials("", "", {})), *[Code.INTERNAL] * 3, b"rules"]
+async def test_the_command_reports_each_failure_of_either_stream_once_and_its_end(monkeypatch, capsys):
+    credentials = msgspec.json.encode(ProgramCredentials("", "", {}))
+    results = ["closed", "reset", "closed", credentials, *[Code.INTERNAL] * 3, b"rules"]
 
     async def start_call(*_, **__):
-        return Connection(results.pop(0))
+        if isinstance(result := results.pop(0), str):
+            raise CallError(Code.UNAVAILABLE, result)
+        return Connection(result)
 
     monkeypatch.setattr("connect_proxy.proxyless.link.start_call", start_call)
     with tempfile.TemporaryDirectory() as folder:
@@ -82,6 +85,9 @@ async def test_the_command_says_once_that_only_xds_fails_and_when_it_works_again
             program.close()
             task.cancel()
     assert capsys.readouterr().err.splitlines() == [
+        "lictor: no updates from the agent, waiting: closed",
+        "lictor: no updates from the agent, waiting: reset",
+        "lictor: connected to the agent",
         "lictor: an xDS stream to the agent fails, and the program keeps its last rules: the end",
         "lictor: an xDS stream to the agent works again",
     ]
