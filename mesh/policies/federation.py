@@ -42,7 +42,7 @@ def list_unmatched_values(policy: Policy, domains: Collection[str]) -> Iterator[
         if condition.attribute in (PRINCIPAL, TRUST_DOMAIN):
             matches = may_match_domain if condition.attribute == PRINCIPAL else partial(matches_peer, TRUST_DOMAIN)
             for value in condition.values:
-                if not may_be_peer(value) and not any(matches(value, domain) for domain in domains):
+                if value.endswith("/") or not (may_be_peer(value) or any(matches(value, name) for name in domains)):
                     yield value
 
 

@@ -66,8 +66,8 @@ def explain(flags: Flags) -> int:
     """Explain one call."""
     if len(flags.arguments) != 2 or not all(flags.arguments):
         raise CommandError("Error: command requires exactly two arguments: the calling and the called service")
-    if "." in named_domain(flags.arguments[0].removeprefix("spiffe://")):
-        raise CommandError("Error: SRC must be a service, not a SPIFFE ID; foreign callers cannot be explained")
+    if "." in named_domain(flags.arguments[0].lower()) or any(text.startswith("spiffe://") for text in flags.arguments):
+        raise CommandError("Error: expected a service, not a SPIFFE ID; foreign callers cannot be explained")
     source, destination = map(ServiceRef, flags.arguments)
     call = Call(source, destination, _parse_request(flags), flags["peer"], flags["source-peer"])
     try:

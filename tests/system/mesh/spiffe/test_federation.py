@@ -191,7 +191,7 @@ def test_check_warns_of_mistyped_domains_and_of_expired_fixed_roots(host):
     write("allow", "principal", "Corp.example/*")
     expect_warning(host, "Corp.example are refused")
     write("allow", "principal", "corp.example/*")
-    for value in ("crop.example/a", "Corp.example/a", "crop*", "corp.example"):
+    for value in ("crop.example/a", "Corp.example/a", "crop*", "corp.example", "corp.example/a/"):
         write("deny", "principal", "corp.example/a", "corp*", "*/a", "cluster.local/ns/a/sa/b", "x.consul/*", value)
         expect_warning(host, f"denies '{value}', which matches no possible caller")
     write("deny", "trustDomain", "corp.example", "*.example", "crop.example")

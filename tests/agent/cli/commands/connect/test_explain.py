@@ -64,8 +64,9 @@ def test_calls_are_explained_from_a_directory_of_entries(tmp_path: Path, capsys:
     [
         (["web"], "exactly two arguments"),
         (["-from=nowhere", "web", "db"], "not a directory"),
-        (["corp.example/billing", "db"], "not a SPIFFE ID"),
+        (["Corp.example/billing", "db"], "not a SPIFFE ID"),
         (["spiffe://corp.example/billing", "db"], "not a SPIFFE ID"),
+        (["web", "spiffe://corp.example/billing"], "not a SPIFFE ID"),
         (["-path=x", "web", "db"], "-path must begin with /"),
         (["-header=x", "web", "db"], '"name: value"'),
         (["-format=xml", "web", "db"], "Invalid format"),
