@@ -38,11 +38,13 @@ def may_be_peer(value: str) -> bool:
 
 def list_unmatched_values(policy: Policy, domains: Collection[str]) -> Iterator[str]:
     """Yield the principals and trust domains in a policy that match no caller of some domains, or of a peer."""
+    prefixes = tuple(f"{domain}/" for domain in domains)
     for condition in (item for rule in policy.rules for item in rule.conditions):
         if condition.attribute in (PRINCIPAL, TRUST_DOMAIN):
             matches = may_match_domain if condition.attribute == PRINCIPAL else partial(matches_peer, TRUST_DOMAIN)
             for value in condition.values:
-                if value.endswith("/") or not (may_be_peer(value) or any(matches(value, name) for name in domains)):
+                is_known = (condition.attribute == PRINCIPAL and value.startswith(prefixes)) or may_be_peer(value)
+                if value.endswith("/") or not (is_known or any(matches(value, name) for name in domains)):
                     yield value
 
 
