@@ -26,6 +26,7 @@ HOST = "10.244.0.1"
 PORT = 6443
 TOKEN = "test-token"
 SERVICES = "10.96.0.0/16"
+"""Kubernetes assigns these at random, except the first 256, from which a test may choose."""
 BRIDGE = "pods"
 START_SECONDS = 600.0
 _OWN_MOUNTS = 'mount --make-private "$(findmnt --noheadings --output TARGET --target "$1")"; shift; exec "$@"'

@@ -449,7 +449,7 @@ kind: Gateway
 metadata: {name: edge}
 spec:
   gatewayClassName: lictor
-  addresses: [{type: IPAddress, value: 10.96.250.7}]
+  addresses: [{type: IPAddress, value: 10.96.0.7}]
   allowedListeners: {namespaces: {from: Same}}
   listeners: [{name: http, port: 80, protocol: HTTP}]
 ---
@@ -483,7 +483,7 @@ def test_callers_outside_reach_services_through_a_gateway(kubernetes: ControlPla
     address = kubernetes.until(
         lambda: kubernetes.get("gateway", "edge")["status"]["addresses"][0]["value"], "an address"
     )
-    assert address == "10.96.250.7"
+    assert address == "10.96.0.7"
     with kubernetes.inside():
         for port in (80, 8080):
             answer = kubernetes.until(lambda port=port: ask(port, "/", address), "the gateway leads into the mesh")
