@@ -34,6 +34,7 @@ from tests.support.kubernetes.gateway_api import define
 from tests.support.kubernetes.kubelet import NODES
 from tests.support.netns import enter_named
 from tests.support.process import LICTOR
+from tests.support.runner.retries import report_retry
 from tests.support.tools import need_program
 from tests.system.kubernetes.installation import VM, condition, entry, manifests, pod_of, rolled_out
 
@@ -375,8 +376,9 @@ def test_no_call_fails_during_rollouts_or_an_api_server_outage(
     rolled_out(kubernetes, "deployment", "web-1")
     rolled_out(kubernetes, "deployment", "web-2")
     # On an overloaded machine, callers may learn of a Pod's termination only after its grace period.
-    failures = call_while_all_is_replaced(kubernetes) and call_while_all_is_replaced(kubernetes)
-    assert not failures
+    if failures := call_while_all_is_replaced(kubernetes):
+        report_retry(["calls during a rollout"], "\n".join(failures[:20]))
+        assert not call_while_all_is_replaced(kubernetes)
     kubernetes.kubectl("rollout", "restart", "daemonset/lictor-node", "-n", "lictor")
     nodes_replaced(kubernetes)
     with kubernetes.inside(pod_of(kubernetes, "shop")):  # The new proxies inherit the old ones' Pods.
@@ -720,14 +722,28 @@ def test_no_call_fails_while_a_selector_changes_and_a_namespace_is_moved(
     for namespace, name in (("prod", "api"), ("prod", "next"), ("prod", "client"), ("default", "guest")):
         rolled_out(kubernetes, "deployment", f"{name}-1", namespace)
     address = kubernetes.get("service", "api", "-n", "prod")["spec"]["clusterIP"]
-    with contextlib.ExitStack() as stack:
-        loads = [
-            stack.enter_context(Load(kubernetes, *caller, *target))
-            for caller in (("client", "prod"), ("guest", "default"))
-            for target in ((80, address), (5000, "127.0.0.1"))
-        ]
-        kubernetes.kubectl("patch", "service", "api", "-n", "prod", "-p", '{"spec": {"selector": {"app": "next"}}}')
-        kubernetes.until(lambda: all(load.last == "next" for load in loads), "the other Pod answers")
+
+    @contextlib.contextmanager
+    def calling() -> Iterator[list[Load]]:
+        with contextlib.ExitStack() as stack:
+            yield [
+                stack.enter_context(Load(kubernetes, *caller, *target))
+                for caller in (("client", "prod"), ("guest", "default"))
+                for target in ((80, address), (5000, "127.0.0.1"))
+            ]
+
+    def call_while_selecting(app: str) -> list[str]:
+        with calling() as loads:
+            patch = json.dumps({"spec": {"selector": {"app": app}}})
+            kubernetes.kubectl("patch", "service", "api", "-n", "prod", "-p", patch)
+            kubernetes.until(lambda: all(load.last == app for load in loads), "the other Pod answers")
+            time.sleep(OVERLAP + 2)
+        return [failure for load in loads for failure in load.failures]
+
+    if failures := call_while_selecting("next"):  # A starved Envoy may need more than `WARM_UP`.
+        report_retry(["calls during a change of a selector"], "\n".join(failures[:20]))
+        assert not call_while_selecting("api")
+    with calling() as loads:
         for step in ("prepare", "switch", "finish"):
             kubernetes.kubectl("label", "--overwrite", "namespace", "prod", f"lictor.io/move={step}")
             time.sleep(OVERLAP + 2)  # As the operator is told to.
