@@ -3,7 +3,7 @@
 import hashlib
 from pathlib import Path
 
-VERSION = "0.8.0"
+VERSION = "0.9.0"
 CONSUL_VERSION = "1.16.4"
 PACKAGES = (
     "agent",

@@ -193,7 +193,7 @@
 - {POST: query, body: {Name: sessioned, Session: '{holder}', Service: {Service: api}}}
 - {POST: query, body: {Session: '{outside}', Service: {Service: db}}}
 - {PUT: connect/ca/configuration, body: {Provider: consul, Config: {LeafCertTTL: 48h, IntermediateCertTTL: 8760h, RotationPeriod: 2160h, PrivateKeyType: ec,
-    PrivateKeyBits: 384, CSRMaxPerSecond: 77, CSRMaxConcurrent: 0}}}
+    PrivateKeyBits: 384, CSRMaxPerSecond: 77, CSRMaxConcurrent: 0, JWTIssuer: 'https://issuer.example/oidc'}}}
 - {PUT: operator/autopilot/configuration, body: {CleanupDeadServers: false, MinQuorum: 3, LastContactThreshold: 300ms, MaxTrailingLogs: 500, ServerStabilizationTime: 5s}}
 - {POST: peering/token, body: {PeerName: west}}
 - {PUT: 'event/fire/deploy?node=c1', body: 1.2.3}
@@ -279,3 +279,14 @@
 - {PUT: 'config?ns=team', body: {Kind: service-defaults, Name: web, Protocol: grpc}}
 - {PUT: 'config?ns=team', body: {Kind: service-intentions, Name: web, Sources: [{Name: web, Namespace: default, Action: allow}]}}
 - {PUT: 'agent/check/pass/team-ttl?ns=team', at: c1}
+# Since 0.8.0
+- {PUT: config, body: {Kind: trust-domain, Name: fixed.example, Roots: ['{ca}'], Meta: {who: ops}}}
+- {PUT: config, body: {Kind: trust-domain, Name: web.example, URL: 'https://127.77.92.1:1/bundle', CACert: '{ca}'}}
+- {PUT: config, body: {Kind: trust-domain, Name: spire.example, URL: 'https://127.77.92.1:1/', EndpointID: 'spiffe://spire.example/server', Roots: ['{ca}']}}
+- {PUT: connect/ca/rotate-jwt-key, body: {}}
+- {PUT: config, body: {Kind: jwt-provider, Name: forwarded, Issuer: forwarded, JSONWebKeySet: {Remote: {URI: 'https://claims.invalid/keys'}}, ForwardToken: true}}
+- {PUT: config, body: {Kind: workload-policy, Name: inheriting, Selector: {Labels: {app: heir}}, MutualTLS: {Inherit: true, Ports: {'8080': strict}}}}
+- {PUT: config, body: {Kind: http-route, Name: any-case, Parents: [{Name: behind}], Rules: [{Matches: [{Path: {Match: prefix, Value: /Shop, CaseInsensitive: true}}],
+    Services: [{Name: rewritten}]}]}}
+- {PUT: namespace, body: {Name: limited, Quotas: {Instances: 3, OtherBytes: 200000}}}
+- {PUT: agent/service/register, at: c1, body: {Name: batch, Identity: {User: nobody, TrustDomains: [fixed.example]}}}

@@ -22,6 +22,7 @@ RELEASES = {
     "e3535cd": "0.5.0",
     "4dfbfb2": "0.6.0",
     "64c2644": "0.7.0",
+    "5e77d02": "0.8.0",
 }
 """Versions by commit, oldest first. When making a release, add it here and raise the version."""
 

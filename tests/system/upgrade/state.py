@@ -30,7 +30,7 @@ _KINDS = (
     *("proxy-defaults", "mesh", "service-defaults", "service-resolver", "service-splitter", "service-router"),
     *("ingress-gateway", "terminating-gateway", "exported-services", "service-intentions"),
     *("jwt-provider", "api-gateway", "bound-api-gateway", "http-route", "tcp-route", "inline-certificate"),
-    *("file-system-certificate", "rate-limit", "sameness-group", "workload-policy"),
+    *("file-system-certificate", "rate-limit", "sameness-group", "workload-policy", "trust-domain"),
 )
 _READS = (
     *("kv/?recurse", "kv/?keys&separator=/", "kv/app/bytes?raw", "catalog/nodes", "catalog/services", "session/list"),
@@ -40,6 +40,7 @@ _READS = (
     *("acl/tokens", "acl/policies", "acl/roles", "acl/auth-methods", "acl/binding-rules", "operator/keyring"),
     *("config-documents", "operator/features", "operator/retention", "kv-history/app/?recurse"),
     *("operator/autopilot/configuration", "catalog/nodes?filter=Meta.rack==r4", "health/service/api?passing"),
+    *("connect/oidc/keys", "connect/oidc/.well-known/openid-configuration"),
 )
 _IN_NAMESPACE = (
     *("kv/app/greeting", "kv/app/lock", "session/list", "catalog/services", "health/service/web", "acl/tokens"),

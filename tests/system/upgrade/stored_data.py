@@ -41,7 +41,7 @@ _RUN_BY_AGENTS = frozenset(
 """Checks whose status may change at any time."""
 _NAMES = (
     *("Node", "Kind", "DestinationName", "SourceName", "SourcePeer", "AccessorID", "CheckID", "ServiceID", "ID", "Key"),
-    *("Name", "ServiceName", "Gateway", "Service", "Datacenter", "WAN"),
+    *("Name", "ServiceName", "Gateway", "Service", "Datacenter", "WAN", "kid"),
 )
 """Fields that identify an element of a list."""
 
