@@ -19,8 +19,8 @@ from agent.config.version import VERSION
 from deploy.dependencies import fetch, install_pip, list_required
 from deploy.wheel import ROOT, source_date
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-"""The Python versions of Debian 12 and 13, and of Ubuntu 24.04 and 26.04."""
+PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
+"""The Python versions for which the lock files have wheels."""
 INSTALL_DIRECTORY = "usr/lib/lictor"
 _TEMPLATES = ROOT / "deploy" / "debian"
 

@@ -14,7 +14,7 @@ TYPISTS = ("conftest", "test_deb", "test_image", "test_installation")
 ON_ANOTHER_SYSTEM = {
     "vagrant up": "needs a hypervisor; test_vagrantfile.py runs the commands of its machines",
 }
-NO_COMMANDS = {"python3 (<< 3.15)"}
+NO_COMMANDS = {"python3 (<< 3.16)"}
 _COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
 
 
