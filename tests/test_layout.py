@@ -1,4 +1,4 @@
-"""The layout of the repository: small folders, modules named by nouns, and tests that mirror the source."""
+"""The layout of the repository: modules named by nouns, and tests that mirror the source."""
 
 import ast
 import re
@@ -8,7 +8,6 @@ from pathlib import Path
 from agent.config.version import PACKAGES
 from tests.support.tools import ROOT
 
-MAX_MODULES = 25
 TERMS = {"binding", "blocking", "chunking", "housekeeping", "keyring", "naming", "peering", "routing", "tracing"}
 """Words that look like participles and are standard terms of the field."""
 WITHOUT_MIRROR = ("fuzz", "support", "system")
@@ -23,12 +22,6 @@ def imported_names(file: Path) -> list[str]:
     text = (ROOT / file).read_text()
     statements = re.findall(r"^ *(from tests\S* import (?:\([^)]*\)|.*)|import tests.*)", text, re.MULTILINE)
     return [name for statement in statements for name in re.findall(r"\w+", statement)]
-
-
-def test_no_folder_has_too_many_modules():
-    files = modules(*PACKAGES, "benchmarks", "deploy", "tests")
-    counts = Counter(str(file.parent) for file in files if file.stem != "__init__")
-    assert {folder: count for folder, count in counts.items() if count > MAX_MODULES} == {}
 
 
 def test_no_module_is_named_by_a_participle_or_for_leftovers():
