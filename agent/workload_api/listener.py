@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.config.settings import UnixSockets
-from agent.http.transport.listeners import bind_unix
+from agent.http.transport.unix_sockets import bind_unix
 from agent.workload_api.attestation import LocalCaller, attest
 from agent.workload_api.identities import WorkloadIdentities
 from agent.workload_api.methods import WorkloadMethods

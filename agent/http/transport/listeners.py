@@ -1,22 +1,18 @@
 """The listeners of the HTTP server: addresses with and without TLS, and unix sockets."""
 
 import asyncio
-import errno
-import os
 import socket
 import ssl
-import stat
 from collections.abc import Callable
 from pathlib import Path
 
 from agent.config.settings import UnixSockets
 from agent.http.transport.early_ports import BACKLOG, Ports
 from agent.http.transport.fast_path import Connections
+from agent.http.transport.unix_sockets import UNIX, bind_unix
 from eventloop.reserved_ports import listen_at
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
 from rpc.tls import TlsProtocol
-
-UNIX = "unix://"
 
 
 class SecureConnection(TlsProtocol):
@@ -74,10 +70,11 @@ class Listening:
                     return _RejectedConnection()
                 return SecureConnection(self._connections, tls_context, self.handshake_timeout)
 
+        early = self._early.pop((address, port), None) if context is None else None
         if address.startswith(UNIX):
-            listener = self._bind(Path(address[len(UNIX) :]))
+            listener = self._bind(Path(address.removeprefix(UNIX)), early)
             self._servers.append(await loop.create_unix_server(accept, sock=listener, backlog=BACKLOG))
-        elif context is None and (early := self._early.pop((address, port), None)) is not None:
+        elif early is not None:
             self._servers.append(await loop.create_server(accept, sock=early, backlog=BACKLOG))
         elif address == ALL_ADDRESSES:
             listener = bind_all(socket.SOCK_STREAM, port)
@@ -85,8 +82,8 @@ class Listening:
         else:
             self._servers.append(await loop.create_server(accept, **listen_at(address, port), backlog=BACKLOG))
 
-    def _bind(self, path: Path) -> socket.socket:
-        listener = bind_unix(path, self._unix)
+    def _bind(self, path: Path, early: socket.socket | None) -> socket.socket:
+        listener = early or bind_unix(path, self._unix)
         self._files.append((path, path.stat().st_ino))
         return listener
 
@@ -101,49 +98,3 @@ class Listening:
             except OSError:
                 pass  # Already removed.
         self._files.clear()
-
-
-def bind_unix(path: Path, settings: UnixSockets) -> socket.socket:
-    """Return a socket bound to a file with the owner and mode of the settings; a stale one is replaced.
-
-    Raises OSError, including if the file is not a socket or another process is listening on it.
-    """
-    _remove_stale(path)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        listener.setblocking(False)
-        listener.bind(str(path))
-        # Clients cannot connect before `listen`, so there is no moment with wider permissions.
-        if settings.mode is not None:
-            path.chmod(settings.mode)
-        if settings.user is not None or settings.group is not None:
-            os.chown(
-                path,
-                settings.user if settings.user is not None else -1,
-                settings.group if settings.group is not None else -1,
-            )
-    except BaseException:
-        listener.close()
-        raise
-    return listener
-
-
-def _remove_stale(path: Path) -> None:
-    try:
-        mode = path.lstat().st_mode
-    except FileNotFoundError:
-        return
-    if not stat.S_ISSOCK(mode):
-        raise OSError("the file exists and is not a socket")
-    probe = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        probe.settimeout(1.0)
-        probe.connect(str(path))
-    except ConnectionRefusedError:
-        path.unlink(missing_ok=True)
-    except TimeoutError:
-        raise OSError(errno.EADDRINUSE, "another process listens there") from None
-    else:
-        raise OSError(errno.EADDRINUSE, "another process listens there")
-    finally:
-        probe.close()

@@ -1,6 +1,7 @@
 """Guarantees that hold as soon as an agent's node is in the catalog."""
 
 import contextlib
+import os
 import signal
 import socket
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from agent.config.settings import UnixSockets
 from agent.http.transport.early_ports import open_early
 from tests.support.process import Agent, dev_agent
 
@@ -51,19 +53,46 @@ def test_an_early_connection_is_answered_once_the_agent_is_up(tmp_path: Path) ->
         agent.stop()
 
 
+def test_an_early_connection_to_a_unix_socket_is_answered_once_the_agent_is_up(tmp_path_factory) -> None:
+    folder = tmp_path_factory.mktemp("early")  # A socket's path must be short.
+    path, node_id = folder / "http.sock", folder / "data/node-id"
+    node_id.parent.mkdir()
+    os.mkfifo(node_id)  # Holds up the start until the test writes to it.
+    settings = {"addresses": {"http": f"unix://{path}"}, "unix_sockets": {"mode": "0600"}}
+    agent = Agent(folder, [f"-data-dir={node_id.parent}"], settings)
+    agent.start()
+    try:
+        with socket.socket(socket.AF_UNIX) as early:
+            agent.until(lambda: early.connect_ex(str(path)) == 0)
+            assert path.stat().st_mode & 0o777 == 0o600
+            early.sendall(b"GET /v1/agent/self HTTP/1.1\r\nHost: x\r\n\r\n")
+            node_id.write_text("11111111-2222-3333-4444-555555555555")
+            assert early.recv(15) == b"HTTP/1.1 200 OK"
+    finally:
+        agent.stop()
+    assert not path.exists()
+
+
 def test_ports_that_cannot_be_opened_early_are_left_for_later() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        found = open_early(["127.0.0.1", "localhost", "unix:///tmp/x.sock", "192.0.2.1"], port)
+        addresses = ["127.0.0.1", "localhost", "unix:///missing/x.sock", "192.0.2.1"]
+        with open_early(addresses, port, UnixSockets()) as found:
+            assert found == {}
+    with open_early(["127.0.0.1"], -1, UnixSockets()) as found:
         assert found == {}
-    assert open_early(["127.0.0.1"], -1) == {}
-    found = open_early(["127.0.0.1", "::1"], port)
-    try:
+    with open_early(["127.0.0.1", "::1"], port, UnixSockets()) as found:
         assert found.keys() >= {("127.0.0.1", port)}
         socket.create_connection(("127.0.0.1", port), 5).close()
-    finally:
-        for one in found.values():
-            one.close()
+
+
+def test_a_failed_start_removes_its_own_unix_socket_and_no_other(tmp_path_factory) -> None:
+    path = tmp_path_factory.mktemp("early") / "http.sock"
+    with open_early([f"unix://{path}"], 8500, UnixSockets()):
+        with open_early([f"unix://{path}"], 8500, UnixSockets()) as second:
+            assert second == {}
+        assert path.exists()
+    assert not path.exists()
 
 
 @pytest.mark.parametrize("number", range(3))

@@ -58,18 +58,19 @@ def agent(flags: Flags) -> int:
     if config.dev:
         print("\n    Press Ctrl-C to stop; an agent with -dev keeps nothing.")
     print("\n==> Log data will now stream in as it occurs:\n", flush=True)
-    open_ports = {} if config.auto_encrypt.tls else open_early(config.http_addrs, config.ports.http)
-    # The imports below are slower than everything before them.
-    import asyncio
+    early_addresses = () if config.auto_encrypt.tls else config.http_addrs
+    with open_early(early_addresses, ports.http, config.unix_sockets) as open_ports:
+        # The imports below are slower than everything before them.
+        import asyncio
 
-    from agent.lifecycle import run_agent
+        from agent.lifecycle import run_agent
 
-    coroutine = run_agent(config, warnings, flags.words, open_ports)
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.run(coroutine)
-    return uvloop.run(coroutine)
+        coroutine = run_agent(config, warnings, flags.words, open_ports)
+        try:
+            import uvloop
+        except ImportError:
+            return asyncio.run(coroutine)
+        return uvloop.run(coroutine)
 
 
 def format_agent_help() -> str:
