@@ -55,7 +55,7 @@ def build_lictor(trees: Iterable[Path], directory: Path, pythons: Sequence[str],
         _write_file(root / "usr/share/doc/lictor/configuration.md.gz", keys)
         # The upper bound stays: a newer Python would find none of the compiled modules, and the agent would not start.
         first, last = pythons[0], pythons[-1].split(".")
-        depends = f"python3 (>= {first}), python3 (<< 3.{int(last[1]) + 1}), libc6 (>= 2.28), passwd"
+        depends = f"python3 (>= {first}), python3 (<< 3.{int(last[1]) + 1}), libc6 (>= 2.34), passwd"
         _write_control(root, "lictor", depends, "drop-in Consul with a service mesh", _ABOUT)
         _write_file(root / "DEBIAN/conffiles", b"/etc/lictor.d/lictor.hcl\n")
         triggers = "interest-noawait /usr/bin/python3\ninterest-noawait /" + INSTALL_DIRECTORY + "/packages\n"
@@ -117,7 +117,10 @@ def _merge_packages(tree: Path, packages: Path, extra: str) -> None:
             target = packages / file
             data = source.read_bytes()
             if target.exists() and target.read_bytes() != data:
-                raise ValueError(f"{file} differs between versions of Python")
+                if file.parent.name != "sboms":
+                    raise ValueError(f"{file} differs between versions of Python")
+                # A bill of materials describes one build of a compiled module, and the package has each build.
+                target = target.with_name(f"python{tree.name}-{file.name}")
             _write_file(target, data, 0o755 if source.stat().st_mode & 0o100 else 0o644)
 
 
