@@ -146,10 +146,13 @@ class Vivaldi:
         own = Coordinate(own.vector, error, own.adjustment, own.height)
         own = own.move_away(_CC * weight * (rtt - distance), other, self._random)
         if self._window:
-            # Sum in slot order, as serf does: a different order would change the last bits.
             self._window[self._slot] = median - own.raw_distance(other)
             self._slot = (self._slot + 1) % len(self._window)
-            own = Coordinate(own.vector, own.error, sum(self._window) / (2.0 * len(self._window)), own.height)
+            # Add in slot order, as serf does. Another order would change the last bits, and so does `sum` since 3.12.
+            total = 0.0
+            for sample in self._window:
+                total += sample
+            own = Coordinate(own.vector, own.error, total / (2.0 * len(self._window)), own.height)
         pull = self._origin.distance(own) / _GRAVITY_RHO
         own = own.move_away(-1.0 * pull**2, self._origin, self._random)
         if not own.is_valid:

@@ -101,6 +101,8 @@ class Schemas:
         (schema,), components = msgspec.json.schema_components([kind], ref_template=COMPONENTS + "{name}")
         for name, component in components.items():
             name, component = _PLAIN_NAMES.get(name, name), _rename_references(component)
+            if "description" in component:  # Before Python 3.13, a docstring keeps its indentation.
+                component["description"] = inspect.cleandoc(component["description"])
             self._claim(name, component)
             self.components[name] = component | {"title": name}
         renamed: Schema = _rename_references(schema)

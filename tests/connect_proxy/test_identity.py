@@ -20,7 +20,7 @@ TRUST = "11111111-2222-3333-4444-555555555555.consul"
 @pytest.mark.parametrize("old", [False, True], ids=["as built", "built for an old system"])
 def test_a_context_presents_a_certificate_from_memory(old: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if old:
-        monkeypatch.delattr(os, "memfd_create")
+        monkeypatch.delattr(os, "memfd_create", raising=False)
     key = certificates.generate_key()
     root = certificates.create_root(key, "a.consul", 1, 0.0, 4e9, "x")
     pem, text = certificates.to_pem(root), certificates.key_pem(key)

@@ -46,12 +46,16 @@ def test_a_child_runs_its_parents_code_with_an_unchanged_environment(tmp_path):
     assert child["variables"] == {"PYTHONPATH": str(tmp_path / "site-packages")}
 
 
+DEFAULT_FLAGS = {"utf8_mode"} if sys.version_info >= (3, 15) else set()
+
+
 @pytest.mark.parametrize(
     ("option", "flags"),
     [
-        ("-B", set()),
-        ("-E", {"ignore_environment"}),
-        ("-I", {"ignore_environment", "no_user_site"}),
+        ("-B", DEFAULT_FLAGS),
+        ("-E", {*DEFAULT_FLAGS, "ignore_environment"}),
+        ("-I", {*DEFAULT_FLAGS, "ignore_environment", "no_user_site"}),
+        ("-Xutf8=0", set()),
         ("-Xutf8", {"utf8_mode"}),
     ],
 )

@@ -22,6 +22,8 @@ class Long:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.broken_off = self.made = 0
+        self.pause = threading.Lock()
+        """While a test holds it, no translation finishes."""
         self._real = translate.translate_snapshot
         monkeypatch.setattr(translate, "translate_snapshot", self._resources)
 
@@ -30,7 +32,8 @@ class Long:
             self.broken_off += 1
             raise BudgetExceeded
         self.made += 1
-        return self._real(*args)
+        with self.pause:
+            return self._real(*args)
 
 
 async def snapshot() -> Snapshot:
@@ -44,8 +47,9 @@ async def snapshot() -> Snapshot:
 async def test_a_slow_translation_runs_in_a_thread(monkeypatch: pytest.MonkeyPatch, is_shared: bool) -> None:
     long, there, wanted = Long(monkeypatch), asyncio.Event(), await snapshot()
     translator = Translator(there.set, is_shared=is_shared)
-    assert translator.translate("web", wanted, ()) is None
-    assert translator.translate("web", wanted, ()) is None
+    with long.pause:
+        assert translator.translate("web", wanted, ()) is None
+        assert translator.translate("web", wanted, ()) is None
     async with asyncio.timeout(60):
         await there.wait()
     made = translator.translate("web", wanted, ())
