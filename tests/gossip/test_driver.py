@@ -13,6 +13,7 @@ from gossip.core import LOCAL, Settings, Status, UserEvent
 from gossip.driver import Gossip, JoinError
 from gossip.transport import Transport
 from rpc.addresses import has_ipv6
+from tests.support.process import free_ports
 from tests.support.waiting import until_async
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, propagate_delay=0.1)
@@ -21,7 +22,9 @@ FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0
 async def member(name: str, host: int = 1, snapshot: Path | None = None, dc: str = "dc1") -> Gossip:
     address = f"127.0.0.{host}"
     tags = server_tags(f"id-{name}", dc, "1.16.4", 8300, 8302, False, 3)
-    settings = Settings(name, address, 0, tags, FAST, lambda other: check_admission(name, f"id-{name}", dc, other))
+    settings = Settings(
+        name, address, free_ports(1)[0], tags, FAST, lambda other: check_admission(name, f"id-{name}", dc, other)
+    )
     gossip = Gossip(settings, address, snapshot)
     await gossip.start()
     return gossip
@@ -126,7 +129,9 @@ async def test_a_port_in_use_is_an_error() -> None:
 def test_an_unsendable_member_address_does_not_affect_others() -> None:
     async def scenario() -> None:
         a, b = await member("a", 1), await member("b", 2)
-        odd = Gossip(Settings("odd", "::1", 0, client_tags("id-odd", "dc1", "1.16.4"), FAST), "127.0.0.3")
+        odd = Gossip(
+            Settings("odd", "::1", free_ports(1)[0], client_tags("id-odd", "dc1", "1.16.4"), FAST), "127.0.0.3"
+        )
         await odd.start()
         try:
             assert await odd.join([at(a)]) == 1
@@ -160,7 +165,9 @@ def test_an_unsendable_member_address_does_not_affect_others() -> None:
 )
 def test_members_on_the_wildcard_address_use_ipv4_and_ipv6(first: tuple[str, str], second: tuple[str, str]) -> None:
     async def run() -> None:
-        a, b = (Gossip(Settings(bind, advertised, 0, {}, FAST), bind) for bind, advertised in (first, second))
+        a, b = (
+            Gossip(Settings(bind, advertised, free_ports(1)[0], {}, FAST), bind) for bind, advertised in (first, second)
+        )
         try:
             for gossip in (a, b):
                 await gossip.start()
@@ -177,7 +184,7 @@ def test_members_on_the_wildcard_address_use_ipv4_and_ipv6(first: tuple[str, str
 async def test_blocked_udp_is_reported(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(Transport, "send", lambda *_: None)
     timing = replace(FAST, probe_interval=0.3)
-    a, b = (Gossip(Settings(name, "127.0.0.1", 0, {}, timing), "127.0.0.1") for name in "ab")
+    a, b = (Gossip(Settings(name, "127.0.0.1", free_ports(1)[0], {}, timing), "127.0.0.1") for name in "ab")
     try:
         await asyncio.gather(a.start(), b.start())
         await b.join([at(a)])

@@ -13,6 +13,7 @@ from gossip.core import LOCAL, Member, Settings, Status
 from gossip.driver import Gossip, JoinError
 from gossip.options import PoolOptions
 from server.wan import WanConfig, WanPool, median
+from tests.support.process import free_ports
 from tests.support.waiting import until_async
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, propagate_delay=0.1)
@@ -87,7 +88,9 @@ async def test_datacenters_are_sorted_by_median_rtt() -> None:
 
 async def test_a_client_is_not_let_in() -> None:
     town = Neighbourhood()
-    client = Gossip(Settings("leaf.dc1", "127.0.64.20", 0, client_tags("i", "dc1", "1.16.4"), FAST), "127.0.64.20")
+    client = Gossip(
+        Settings("leaf.dc1", "127.0.64.20", free_ports(1)[0], client_tags("i", "dc1", "1.16.4"), FAST), "127.0.64.20"
+    )
     try:
         a = await town.server("a", "dc1", 21)
         await client.start()

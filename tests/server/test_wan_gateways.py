@@ -17,6 +17,7 @@ from rpc.incoming_connection import GOSSIP_PACKETS, GOSSIP_STREAM
 from rpc.security import PACKETS_PROTOCOL, Security
 from server.wan_gateways import MeshGatewayTransport, find_gateways, gossip_handlers
 from tests.server.endpoints.fake import FakeServer
+from tests.support.process import free_ports
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, push_pull_interval=3600.0)
 
@@ -36,7 +37,7 @@ class Town:
         way.connect = self.connect  # type: ignore[assignment]
         tags = server_tags(f"id-{name}", datacenter, "1.16.4", 8300, -1, False, 3)
         gossip = self.members[name] = Gossip(
-            Settings(name, "192.0.2.1", 0, tags, FAST), "127.0.0.1", gateway_transport=way
+            Settings(name, "192.0.2.1", free_ports(1)[0], tags, FAST), "127.0.0.1", gateway_transport=way
         )
         await gossip.start()
 
