@@ -9,11 +9,8 @@ from tests.support.tools import ROOT
 PAGES = ("README.md", "docs/installing.md", "docs/upgrading.md")
 END_OF_STEPS = "### While releases are mixed"
 """What follows this heading is about earlier releases."""
-TYPISTS = ("conftest", "test_deb", "test_image", "test_installation")
+TYPISTS = ("conftest", "test_deb", "test_image", "test_installation", "test_vagrantfile")
 """The modules in `tests/system/deploy` that type them; `.ci/run` has those that run tests themselves."""
-ON_ANOTHER_SYSTEM = {
-    "vagrant up": "needs a hypervisor; test_vagrantfile.py runs the commands of its machines",
-}
 NO_COMMANDS = {"python3 (<< 3.16)"}
 _COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
 
@@ -32,10 +29,10 @@ def list_strings(module):
     return [str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant) and node not in docstrings]
 
 
-def test_only_commands_for_another_system_are_not_typed():
+def test_every_command_is_typed():
     typed = [text for module in TYPISTS for text in list_strings(module)]
     typed += [line.partition("#")[0] for line in (ROOT / ".ci/run").read_text().splitlines()]
     typed += code_blocks("docs/cluster.md", "console")[:1]  # By test_invitations.py, on four hosts.
     commands = {command.removesuffix(" [DIRECTORY]") for page in PAGES for command in list_commands(page)} - NO_COMMANDS
     untyped = {command for command in commands if not any(command in text for text in typed)}
-    assert untyped == set(ON_ANOTHER_SYSTEM), f"type new commands in one of {TYPISTS}"
+    assert untyped == set(), f"type new commands in one of {TYPISTS}"

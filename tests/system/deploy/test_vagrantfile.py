@@ -1,63 +1,70 @@
-"""The Vagrantfile's commands, run as root on hosts whose systemctl is a script that starts the unit's command."""
+"""Vagrant runs the Vagrantfile, and the commands that it suggests. Containers stand in for the virtual machines."""
 
+import contextlib
 import re
-import shlex
-import sys
+import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.support.netns import Network
-from tests.support.tools import ROOT, need_root
-from tests.system.cluster.security.machines import Machine
+from tests.support.containers.podman import make_debian, podman_shell
+from tests.support.terminal import type_until_seen
+from tests.support.tools import ROOT, need_program
 
-NOBODY = 65534
-SYSTEMCTL = """#!/bin/sh
-echo "$*" >>/etc/systemctl.log
-unit=/etc/systemd/system/lictor.service
-case "$*" in
-*LoadState*) [ -e $unit ] && echo loaded || echo not-found ;;
-*User*) sed -n 's/^User=.*/nobody/p' $unit 2>/dev/null || true ;;
-enable*) setsid $(sed -n 's/^ExecStart=//p' $unit) >/etc/agent.log 2>&1 & ;;
-esac
-"""
+pytestmark = pytest.mark.timeout(1800)
+
+BOX = ("systemd-sysv", "dbus", "sudo", "openssh-server", "ca-certificates", "python3-venv", "curl")
+REGISTRY_SETTINGS = ("/etc/hosts", "/etc/resolv.conf", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
+"""With these files of the host, the provisioner reaches the same registries."""
 
 
-@pytest.mark.timeout(300)
-def test_the_commands_start_a_cluster_of_systemd_units(tmp_path):
-    need_root()
-    text = (ROOT / "Vagrantfile").read_text()
-    commands = {name: line.replace("%{", "{") for name, line in re.findall(r'^([A-Z]+) = "(.*)"$', text, re.MULTILINE)}
-    assert re.findall(r'"(\w+)" => "192', text) == ["server1", "server2", "server3", "client"]
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/systemctl").write_text(SYSTEMCTL)
-    (tmp_path / "bin/systemctl").chmod(0o755)
+def provision(shell, folder):
+    """Make one root file system for all machines, since they have no route to the registries."""
+    root = folder / "var/lib/root"
+    shell.type(f"mkdir /var/lib/root; tar -xf {make_debian('bookworm', *BOX)} -C /var/lib/root")
+    shutil.copytree(ROOT, root / "vagrant", ignore=shutil.ignore_patterns(".*", "__pycache__", "tests", "dist"))
+    for path in REGISTRY_SETTINGS:
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copy(path, f"{root}{path}")
+    script, argument = re.search(r'path: "(.*)", args: \["(.*)"\]', (ROOT / "Vagrantfile").read_text()).groups()
+    inside = "chroot /var/lib/root env -i PATH=/usr/sbin:/usr/bin SYSTEMD_OFFLINE=1"
+    shell.type(f"{inside} sh /vagrant/{script} {argument} </dev/null")
+    shell.type(f"{inside} useradd --create-home --shell /bin/bash vagrant")
+    shell.type("ssh-keygen -q -t ed25519 -N '' -f key; export MACHINE_KEY=$PWD/key")
+    shell.type("install -D -m 644 key.pub /var/lib/root/home/vagrant/.ssh/authorized_keys")
+    (root / "etc/sudoers.d/vagrant").write_text("vagrant ALL=NOPASSWD: ALL\n")
+    (root / "etc/resolv.conf").write_text("")
 
-    def sudo(machine, command):
-        """Run a line as root, with the machine's own /etc, /var/lib, /run and home of the user who ran sudo."""
-        mounts = "".join(f"mount --bind {machine.home}{path} {path} && " for path in ("/etc", "/var/lib", "/run"))
-        line = f"{mounts} PATH={tmp_path}/bin:$PATH SUDO_UID={NOBODY} sh -c {shlex.quote(command)}"
-        code, output = machine.run(line, user=False)
-        assert code == 0, output
-        return output
 
-    with Network() as network:
-        server, client = Machine(network, "server1", tmp_path), Machine(network, "client", tmp_path)
-        for machine in (server, client):
-            for path in ("etc/systemd/system", "var/lib/home", "run/systemd/system"):
-                (machine.home / path).mkdir(parents=True)
-            (machine.home / "etc/passwd").write_text(f"nobody:x:{NOBODY}:{NOBODY}::/var/lib/home:/bin/sh\n")
-            sudo(machine, f"chown {NOBODY} /var/lib/home")
-        # The server has the unit that provision.sh installs, and the client none.
-        unit = (ROOT / "deploy/lictor.service").read_text().replace("/usr/bin", str(Path(sys.executable).parent))
-        (server.home / "etc/systemd/system/lictor.service").write_text(unit)
+@pytest.fixture
+def host(tmp_path):
+    """A shell in a checkout, with a network that has only the machines' bridge."""
+    need_program("vagrant")
+    (tmp_path / ".vagrant.d").mkdir()
+    (tmp_path / ".vagrant.d/Vagrantfile").write_text(f"require '{Path(__file__).with_name('vagrant_provider.rb')}'")
+    shutil.copytree(ROOT / "deploy", tmp_path / "checkout/deploy")
+    shutil.copy(ROOT / "Vagrantfile", tmp_path / "checkout")
+    with podman_shell(tmp_path, own_network=False) as shell:
+        provision(shell, tmp_path)
+        shell.type("exec unshare --net bash -e")
+        shell.type("ip link set lo up; ip link add machines up type bridge")
+        shell.type("ip address add 192.168.56.1/24 dev machines; ip netns add first # Prepares /run/netns.")
+        shell.type("export VAGRANT_DEFAULT_PROVIDER=containers VAGRANT_CHECKPOINT_DISABLE=1; cd checkout")
+        shell.type('vagrant() { command vagrant "$@" </dev/null; }')
+        yield shell
 
-        sudo(server, commands["INIT"].format(address=server.host.address))
-        invitation = sudo(server, commands["INVITE"].format(role="")).strip()
-        output = sudo(client, commands["JOIN"].format(invitation=invitation, role="", address=client.host.address))
-        assert "systemd unit" in output and "/var/lib/home/.config/lictor/token" in output
-        assert sudo(client, "HOME=/var/lib/home lictor members").count(" alive ") == 2
-        assert "daemon-reload\nenable --now --no-block lictor.service" in sudo(client, "cat /etc/systemctl.log")
-        files = "/etc/lictor.d/cluster.hcl /etc/lictor.d/cluster-tls/ca-key.pem /var/lib/lictor"
-        modes = sudo(server, f"stat -c '%a %u:%g' {files} /var/lib/home/.config/lictor/token").splitlines()
-        assert modes == [f"640 0:{NOBODY}", f"640 0:{NOBODY}", f"750 {NOBODY}:{NOBODY}", f"600 {NOBODY}:{NOBODY}"]
+
+def test_machines_that_start_in_parallel_form_a_mesh_with_a_ui(host):
+    assert "run `vagrant up server1`" in host.type("! vagrant up server2")
+    call, deny, open_ui = re.findall(r"vagrant ssh .*", host.type("vagrant up"))
+    assert host.type("vagrant ssh client -c 'lictor members'").count(" alive ") == 4
+    type_until_seen(host, call, "Hello from api on server1")
+    type_until_seen(host, "vagrant ssh client -c 'sudo journalctl --unit=example-web'", "Hello from api")
+
+    type_until_seen(host, f"{open_ui} >ui.log 2>&1 &\ncat ui.log", "#login=")
+    address = re.search(r"http://\S+", host.type("cat ui.log"))[0]
+    assert "<title>" in host.type(f"curl --silent --fail '{address}'")
+
+    host.type(deny)
+    assert host.type("vagrant up").count("Already a member") == 4
+    type_until_seen(host, call, "access denied")
