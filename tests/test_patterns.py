@@ -9,6 +9,8 @@ import pytest
 from agent.config.version import PACKAGES
 from mesh.extensions.rules import _CONSTRAINT
 from model.parsers.hil import _EXPRESSION
+from tests.support.sampling import sample_files
+from tests.support.sources import list_sources
 from tests.support.tools import ROOT
 
 REVIEWED = {
@@ -56,7 +58,7 @@ def find_violations(source: str) -> Iterator[str]:
 
 def test_patterns_are_made_of_constants() -> None:
     """For any other, use `model.go.regexp` or `model.wildcards`."""
-    files = (file for package in PACKAGES for file in (ROOT / package).rglob("*.py"))
+    files = {*sample_files(list_sources(*PACKAGES)), *(ROOT / path for path, _ in REVIEWED)}
     texts = {file: text for file in files if re.search(r"\bre\b|fnmatch|glob\b", text := file.read_text())}
     found = {(str(file.relative_to(ROOT)), name) for file, text in texts.items() for name in find_violations(text)}
     assert found == REVIEWED

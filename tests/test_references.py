@@ -2,18 +2,21 @@
 
 import ast
 import builtins
+import functools
 import keyword
 import pkgutil
 import re
-import subprocess
 from collections.abc import Iterator
 from pathlib import PurePath
 
 import pytest
 
 from agent.config.version import PACKAGES
-from tests.support.tools import ROOT, lacking
+from tests.support.sampling import sample, sample_size
+from tests.support.sources import list_sources
+from tests.support.tools import ROOT
 
+FOLDERS = (*PACKAGES, "benchmarks", "deploy", "docs", "lictor", "tests")
 OTHERS = {
     *("rpc.enable_streaming", "agent.tls.cert.expiry", "agent.tls.cert.lifetime", "agent.checks.critical"),
     *("server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"),
@@ -25,6 +28,7 @@ FILE = re.compile(r"`((?!lictor/|lictor_)(?:[\w.-]+/)*[\w-]+\.py)\b[^`/]*`")
 RAISES = re.compile(r"\b[Rr]aises?:? (?:an? )?(?=`?[A-Z_])(.*?)(?:\.(?: |$)|$)")
 EXCEPTION = re.compile(r"(?:^|[,;] (?:and |or )?|^\w+ (?:and|or) )`?(_?[A-Z][a-z]\w+|\w+Error)")
 """In a sentence that `RAISES` has matched: the first word, and capitalized words that continue the list."""
+CLASS = re.compile(r"class (\w+)\(([^)]*)\):")
 IDENTIFIER = re.compile(r"`([A-Za-z_]\w*)(?:\(\))?`")
 FOREIGN_NAMES = {
     *("DecodeError", "ParseError", "PutRequest", "TLS_RSA_WITH_AES_128_GCM_SHA256", "Unmarshal", "in6_pktinfo"),
@@ -43,8 +47,6 @@ class Source:
         """All identifiers, and all words in string literals."""
         self.public_names = set(re.findall(r"\w+", path))
         """The names that another file may mention: all but parameters and local variables."""
-        self.bases: dict[str, set[str]] = {}
-        """The names of each class's base classes."""
         self._path = path
         self._visit(ast.parse(text), in_function=False)
 
@@ -53,8 +55,6 @@ class Source:
             case ast.Expr(ast.Constant(str(text))):
                 self.docstrings.append((f"{self._path}:{node.lineno}", " ".join(text.split())))
                 return
-            case ast.ClassDef():
-                self.bases[node.name] = {ast.unparse(base).rpartition(".")[2] for base in node.bases}
         is_local = in_function and isinstance(node, ast.Name | ast.arg | ast.keyword)
         for _, value in ast.iter_fields(node):
             if isinstance(value, str | bytes):
@@ -69,20 +69,24 @@ class Source:
 @pytest.fixture(scope="module")
 def texts() -> dict[str, str]:
     """All Python sources and documents."""
-    listed = subprocess.run(["git", "ls-files", "*.py", "*.md"], cwd=ROOT, capture_output=True, text=True, check=False)
-    if listed.returncode:
-        lacking("needs a checkout")
-    return {path: text for path in listed.stdout.split() if (text := _read(path))}
+    documents = [*ROOT.glob("*.md"), *(file for folder in FOLDERS for file in (ROOT / folder).rglob("*.md"))]
+    files = [file for file in (*list_sources(*FOLDERS), *documents) if "node_modules" not in file.parts]
+    return {str(file.relative_to(ROOT)): text for file in files if (text := file.read_text())}
 
 
 @pytest.fixture(scope="module")
-def sources(texts: dict[str, str]) -> list[Source]:
-    return [Source(path, text) for path, text in texts.items() if path.endswith(".py")]
+def code(texts: dict[str, str]) -> dict[str, str]:
+    """All Python sources."""
+    return {path: text for path, text in texts.items() if path.endswith(".py")}
 
 
-def _read(path: str) -> str:
-    file = ROOT / path
-    return file.read_text() if file.exists() else ""  # It may be deleted and not committed yet.
+@pytest.fixture(scope="module")
+def sources(code: dict[str, str]) -> list[Source]:
+    """The files whose docstrings are checked."""
+    return [_parse(path, code[path]) for path in sample(sorted(code))]
+
+
+_parse = functools.cache(Source)
 
 
 def _references(texts: dict[str, str], pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
@@ -114,20 +118,25 @@ def test_referenced_files_exist(texts: dict[str, str]) -> None:
     assert not [f"{place}: {name}" for place, name in references if name not in ends]
 
 
-def _exception_names(sources: list[Source]) -> set[str]:
+def _exception_names(code: dict[str, str]) -> set[str]:
     """Python's exception classes, and ours."""
     names = {
         name for name, item in vars(builtins).items() if isinstance(item, type) and issubclass(item, BaseException)
     }
-    classes = [item for source in sources for item in source.bases.items()]
+    classes = [(name, set(re.findall(r"\w+", bases))) for text in code.values() for name, bases in CLASS.findall(text)]
     while found := {name for name, bases in classes if bases & names} - names:
         names |= found
     return names
 
 
-def test_exceptions_that_docstrings_name_exist(sources: list[Source]) -> None:
+def _is_public_name(name: str, code: dict[str, str]) -> bool:
+    candidates = (_parse(path, text) for path, text in code.items() if name in text or name in path)
+    return any(name in source.public_names for source in candidates)
+
+
+def test_exceptions_that_docstrings_name_exist(sources: list[Source], code: dict[str, str]) -> None:
     """A library's exception may be named in a file that uses it."""
-    exceptions = _exception_names(sources)
+    exceptions = _exception_names(code)
     references = [
         (place, name, name.endswith("Error") and name in source.names)
         for source in sources
@@ -135,12 +144,12 @@ def test_exceptions_that_docstrings_name_exist(sources: list[Source]) -> None:
         for sentence in RAISES.findall(docstring)
         for name in EXCEPTION.findall(sentence)
     ]
-    assert len(references) > 500
+    assert len(references) > sample_size(500)
     known = exceptions | FOREIGN_NAMES
     assert not [f"{place}: {name}" for place, name, is_used in references if name not in known and not is_used]
 
 
-def test_identifiers_that_docstrings_name_exist(sources: list[Source]) -> None:
+def test_identifiers_that_docstrings_name_exist(sources: list[Source], code: dict[str, str]) -> None:
     """A parameter or a local variable must be in the docstring's own file."""
     known = {*FOREIGN_NAMES, *vars(builtins), *keyword.kwlist}.union(*(source.public_names for source in sources))
     references = [
@@ -149,5 +158,6 @@ def test_identifiers_that_docstrings_name_exist(sources: list[Source]) -> None:
         for place, docstring in source.docstrings
         for name in IDENTIFIER.findall(docstring)
     ]
-    assert len(references) > 500
-    assert not [f"{place}: {name}" for place, name, is_used in references if name not in known and not is_used]
+    assert len(references) > sample_size(500)
+    unknown = [(place, name) for place, name, is_used in references if name not in known and not is_used]
+    assert not [f"{place}: {name}" for place, name in unknown if not _is_public_name(name, code)]

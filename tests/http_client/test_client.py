@@ -28,6 +28,8 @@ from http_client.request import Request, Tls, make_route
 from http_client.response import ExchangeError, ResponseReader
 from rpc.contexts import trusting_context
 from tests.agent.checks.counterparts import Files, a_check, certificate_for_loopback, server_context
+from tests.support.sampling import sample_files
+from tests.support.sources import list_sources
 
 ROOT = Path(__file__).parents[2]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -88,9 +90,11 @@ async def tunnels(more: bytes = b"") -> AsyncIterator[tuple[int, list[str]]]:
     asked: list[str] = []
 
     async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(65536):
-            writer.write(data)
-        writer.close()
+        try:
+            while data := await reader.read(65536):
+                writer.write(data)
+        finally:
+            writer.close()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         asked.append((await reader.readuntil(b"\r\n\r\n")).decode())
@@ -507,7 +511,7 @@ def test_no_other_http_client_is_used() -> None:
     """Another client would reject responses that this one accepts, or ignore proxy settings."""
     packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["root_packages"]
     found = set()
-    for path in (path for folder in packages for path in (ROOT / folder).rglob("*.py")):
+    for path in sample_files(list_sources(*packages)):
         text = path.read_text()
         if not re.search(r"(?<![\w.])http\b|urllib|ClientSession", text):
             continue  # Parsing all files takes seconds.

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from model.errors import RpcError
 from tests.server.state.helpers import Machine
+from tests.support.sampling import sample_size
 
 KEYS = ("a", "a/", "a/b", "a/b/c", "ab", "b", "é", "")
 PREFIXES = ("", "a", "a/", "a/b", "b", "zzz")
@@ -69,7 +70,7 @@ class NaiveKeys:
         return None
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=sample_size(80), deadline=None)
 @given(operations)
 def test_operations_do_what_the_naive_model_does(ops: list[tuple[str, str, bytes, str, str]]) -> None:
     machine, naive = Machine(), NaiveKeys()

@@ -5,11 +5,12 @@ import pytest
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from tests.mesh.recorder import GOLDEN, record
+from tests.support.sampling import sample
 
 CASES = sorted(str(path.relative_to(GOLDEN).with_suffix("")) for path in GOLDEN.rglob("*.yaml"))
 
 
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("case", sample(CASES))
 async def test_a_case_has_its_recorded_effects(case):
     expected = (GOLDEN / f"{case}.golden").read_text()
     recorded = await record((GOLDEN / f"{case}.yaml").read_text())

@@ -9,6 +9,8 @@ import pytest
 
 from model import errors
 from model.errors import FORWARDED, KnownError, RpcError, classify
+from tests.support.sampling import sample_files
+from tests.support.sources import list_sources
 
 ROOT = Path(__file__).parents[2]
 KNOWN = [cls for cls in vars(errors).values() if isinstance(cls, type) and hasattr(cls, "TEXT")]
@@ -67,8 +69,7 @@ def hides_a_class(call: ast.AST) -> bool:
 def test_no_plain_error_is_made_from_a_known_one():
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
-        for package in ("agent", "server", "kv", "mesh", "rpc")
-        for path in (ROOT / package).rglob("*.py")
+        for path in sample_files(list_sources("agent", "server", "kv", "mesh", "rpc"))
         if "RpcError(" in (source := path.read_text())
         for node in ast.walk(ast.parse(source))
         if hides_a_class(node)

@@ -21,6 +21,7 @@ from model.structs.catalog import (
     Upstream,
     Weights,
 )
+from tests.support.sampling import sample_size
 from tests.support.tools import ROOT
 
 SCENARIOS = ROOT / "tests" / "system" / "conformance" / "scenarios" / "filtering"
@@ -166,7 +167,7 @@ def test_deep_and_long_expressions_are_bounded() -> None:
 PIECES = st.sampled_from([*'()[]. "`-0a=!\\', "not ", " and ", " or ", "Node", "==", " in ", " is empty"])
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=sample_size(300), deadline=None)
 @given(st.lists(PIECES, max_size=25))
 def test_any_text_is_accepted_or_rejected(pieces: list[str]) -> None:
     try:

@@ -13,6 +13,8 @@ from model.go.text import go_quote
 from model.kinds import EntryKind, HealthStatus, ServiceKind
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
+from tests.support.sampling import sample_files
+from tests.support.sources import list_sources
 
 ROOT = Path(__file__).parents[2]
 
@@ -43,8 +45,7 @@ def test_the_server_and_the_mesh_spell_no_kind_as_a_literal():
     kinds = {*EntryKind, *ServiceKind} - {"", "mesh", "api-gateway", "trust-domain"}
     literals = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
-        for package in ("server", "mesh", "kv", "connect_proxy")
-        for path in (ROOT / package).rglob("*.py")
+        for path in sample_files(list_sources("server", "mesh", "kv", "connect_proxy"))
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Constant) and node.value in kinds
     ]

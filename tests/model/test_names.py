@@ -3,7 +3,8 @@
 import ast
 
 from model.names import AclName, EntryKey, NodeName, ServiceName
-from tests.model.sources import find_nodes
+from tests.support.sampling import sample_files
+from tests.support.sources import find_nodes, list_sources
 
 
 def test_names_of_services_nodes_and_acl_rows_ignore_case() -> None:
@@ -27,4 +28,5 @@ def test_servers_fold_names_of_nodes_and_services_only_by_their_types() -> None:
             return False
         return ast.unparse(node.value).rpartition(".")[2] in ("node", "service", "service_name", "auth_method")
 
-    assert find_nodes(folds_a_name, "server", "kv") == []
+    files = sample_files(list_sources("server", "kv"))
+    assert find_nodes(folds_a_name, files) == []

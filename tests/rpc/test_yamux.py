@@ -25,6 +25,7 @@ from rpc.listener import Listener
 from rpc.messages import encode_request
 from rpc.pool import Pool
 from rpc.yamux import Yamux, YamuxError
+from tests.support.sampling import sample_size
 from tests.support.tools import VECTORS
 
 
@@ -83,7 +84,7 @@ def test_no_byte_is_lost_and_no_window_is_overrun(sizes: list[int], reads: int) 
     assert bytes(got) == wanted
 
 
-@settings(deadline=None, max_examples=50)
+@settings(deadline=None, max_examples=sample_size(50))
 @given(
     st.lists(st.tuples(st.sampled_from((1, 3, 5)), st.sampled_from((1, yamux.LARGE, 20_000))), max_size=10),
     st.lists(st.sampled_from((1, 5, 12, 13, yamux.LARGE, yamux.LARGE + 12, 50_000)), max_size=20),

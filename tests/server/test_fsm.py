@@ -26,6 +26,7 @@ from server import fsm as module
 from server.fsm import Fsm, restore_command
 from server.state import config_entries
 from tests.server.state.helpers import Machine, check, service
+from tests.support.sampling import sample_size
 from tests.support.tools import VECTORS
 
 
@@ -139,7 +140,7 @@ def test_a_snapshot_reflects_the_moment_of_its_capture() -> None:
     assert target.getvalue() == expected
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=sample_size(60), deadline=None)
 @given(st.integers(0, 2000), st.binary(min_size=1, max_size=3))
 def test_a_damaged_snapshot_is_rejected_or_read_but_never_half_applied(at: int, junk: bytes) -> None:
     machine = filled()
@@ -160,7 +161,7 @@ def test_a_damaged_snapshot_is_rejected_or_read_but_never_half_applied(at: int, 
         assert machine.store is not store
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=sample_size(100), deadline=None)
 @given(st.binary(max_size=60))
 def test_garbage_commands_are_errors_and_change_nothing(data: bytes) -> None:
     machine = filled()

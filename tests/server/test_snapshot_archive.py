@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from server import snapshot_archive
 from server.fsm import Fsm
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
+from tests.support.sampling import sample_size
 from tests.support.tools import VECTORS
 
 STATE = b"\x81\xa9LastIndex\x05"
@@ -134,7 +135,7 @@ def test_a_bomb_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         read_archive(io.BytesIO(bomb))
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=sample_size(150), deadline=None)
 @given(st.integers(0, 10_000), st.integers(0, 255))
 def test_a_flipped_byte_is_refused_or_harmless(at: int, value: int) -> None:
     archive = bytearray(made(STATE * 50))

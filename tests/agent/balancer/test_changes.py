@@ -20,6 +20,7 @@ from tests.agent.balancer.shares import list_shares
 from tests.agent.cluster.views.pair import Pair, connected
 from tests.agent.http.transport.world import World
 from tests.server.endpoints.acl_server import ROOT
+from tests.support.sampling import sample_size
 
 WEB = "240.0.0.1"
 PATH = "/v1/health/service/web?wait=1ms"
@@ -103,7 +104,7 @@ async def test_a_block_that_the_reader_lacks_is_noticed(pair: Pair, world: World
     assert balancer.instances.rows == before
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sample_size(3)))
 async def test_random_changes_give_the_table_of_a_new_start(pair: Pair, world: World, seed: int) -> None:
     rng, balancer, ports = random.Random(seed), Balancer(world), "80"
     policy = decode_json(WorkloadPolicyConfigEntry, json.dumps(POLICY).encode())

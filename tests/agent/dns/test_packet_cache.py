@@ -23,6 +23,7 @@ from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.random_writes import NODES, SERVICES, WRITE, write
+from tests.support.sampling import sample_size
 
 ROOM = EDNS0(udp_len=4096)
 COOKIE = EDNS0(udp_len=4096, opts=[EDNSOption(10, b"12345678")])
@@ -119,7 +120,7 @@ QUESTIONS = [
 ]
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=sample_size(30), deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12), st.booleans())
 def test_a_cached_response_equals_a_fresh_one_after_any_writes(
     writes: list[tuple[Any, ...]], only_passing: bool

@@ -20,6 +20,7 @@ from tests.kubernetes_controller.documents.simulated_cluster import SimulatedClu
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
 from tests.mesh.documents.fake_cluster import Written
 from tests.support.namespaces import namespaces_in_json
+from tests.support.sampling import sample_size
 
 WEB = "selector: {matchLabels: {app: web}}"
 LOGIN = f"{{{WEB}, jwtRules: [{{issuer: login, jwksUri: 'http://keys.test'}}]}}"
@@ -400,7 +401,7 @@ async def test_no_malformed_policy_is_refused_or_stops_the_controller(cluster: S
     ]
     cluster.apply("RequestAuthentication", "prod/login", LOGIN)
     random = Random(1)
-    for _ in range(200):
+    for _ in range(sample_size(200)):
         kind, text = random.choice(specs)
         spec = mutate(random, yaml.safe_load(text))
         cluster.apply(kind, "prod/a", json.dumps(spec))

@@ -19,8 +19,9 @@ from model.kinds import SERVICE_ENTRY_KINDS, SHARED_KINDS, EntryKind
 from model.names import EntryKey
 from tests.kubernetes_controller.documents.hostile_documents import PROD, TEAM, draw_documents
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
+from tests.support.sampling import sample_size
 
-SEEDS = int(os.environ.get("LICTOR_TEST_SEEDS", "3"))
+SEEDS = sample_size(int(os.environ.get("LICTOR_TEST_SEEDS", "3")))
 _OF_PROD = re.compile(
     r"(?i)(web|vault)(-sidecar-proxy|-route-\d+)?|\*|gateway\.prod\..*|prod\..*-route-\d+|.*\.prod\.external"
 )

@@ -15,8 +15,9 @@ from mesh.documents.compiler import compile_entries
 from mesh.documents.state import Outcome, Rejected, Submission
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.mesh.documents.fake_cluster import Written
+from tests.support.sampling import sample_size
 
-SEEDS = int(os.environ.get("LICTOR_CHANGE_SEEDS", "2"))
+SEEDS = sample_size(int(os.environ.get("LICTOR_CHANGE_SEEDS", "2")))
 STEPS = 36
 SERVICES = [f"s{number}" for number in range(12)]
 ISTIO, SECURITY, GATEWAY_API = "networking.istio.io", "security.istio.io", "gateway.networking.k8s.io"

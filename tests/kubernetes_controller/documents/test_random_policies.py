@@ -29,8 +29,9 @@ from tests.kubernetes_controller.documents.simulated_cluster import SimulatedClu
 from tests.mesh.documents.fake_cluster import Written
 from tests.mesh.envoy import rbac_model
 from tests.mesh.snapshot.world import TRUST, World, listener, table
+from tests.support.sampling import sample_size
 
-SEEDS = int(os.environ.get("LICTOR_POLICY_SEEDS", "70"))
+SEEDS = sample_size(int(os.environ.get("LICTOR_POLICY_SEEDS", "70")))
 CALLERS = {
     ("prod", "shop"): "shop",
     ("team", "worker"): "worker",
@@ -318,5 +319,6 @@ async def test_intentions_and_policies_from_files_add_up_as_in_istio() -> None:
 async def test_agents_without_computed_headers_lose_no_denial(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (atoms, authorization):
         monkeypatch.setattr(module, "parse_header", lambda header: None)
-    outcomes = sum([await compare_from_files(seed, True) for seed in range(SEEDS)], Counter[str]())
+    seeds = range(max(SEEDS, 25))  # Most give a workload policy, which such an agent does not get.
+    outcomes = sum([await compare_from_files(seed, True) for seed in seeds], Counter[str]())
     assert outcomes["allowed"] and outcomes["denied"]

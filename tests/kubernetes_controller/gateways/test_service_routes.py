@@ -4,6 +4,7 @@ import itertools
 from typing import Any
 
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
+from tests.support.sampling import sample
 
 PORTS = """[{name: http, port: 80, targetPort: 8080, appProtocol: http}, {name: alt, port: 8080, targetPort: 8080},
     {name: grpc, port: 7070, targetPort: 7070}]"""
@@ -52,7 +53,7 @@ def test_any_route_can_replace_any_other() -> None:
         for kind in ("HTTPRoute", "GRPCRoute")
         for shares in (1, 2)
     ]
-    for first, second in itertools.permutations(routes, 2):
+    for first, second in sample(list(itertools.permutations(routes, 2))):
         found = synced(second, after=synced(first))
         assert not found.events and protocols(found) == protocols(synced(second)), (first, second)
 

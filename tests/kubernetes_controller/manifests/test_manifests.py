@@ -32,7 +32,7 @@ def test_comments_are_placed_above_their_subject() -> None:
 
 
 def objects(**values: Any) -> dict[tuple[str, str], Any]:
-    found = list(yaml.safe_load_all(manifests(Values(**values))))
+    found = list(yaml.load_all(manifests(Values(**values)), yaml.CSafeLoader))
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
@@ -116,7 +116,8 @@ def test_invalid_values_are_reported(values: dict[str, Any], reason: str) -> Non
 
 def test_all_pods_select_linux_and_the_daemonsets_take_security_settings() -> None:
     def pods(**values: Any) -> list[tuple[str, Any]]:
-        items = yaml.safe_load_all(manifests(Values(proxies="both", node_redirect=True, mesh_gateway=True, **values)))
+        text = manifests(Values(proxies="both", node_redirect=True, mesh_gateway=True, **values))
+        items = yaml.load_all(text, yaml.CSafeLoader)
         return [
             (item["kind"], item["spec"]["template"]["spec"]) for item in items if "template" in item.get("spec", ())
         ]

@@ -14,6 +14,7 @@ from tests.mesh.documents.istio.policies import ALLOW
 from tests.mesh.documents.istio.samples import CANARY, virtual_service
 from tests.mesh.documents.smi_samples import GROUP
 from tests.support.mutate import wrong_json
+from tests.support.sampling import sample_size
 
 SAMPLES: list[dict[str, Any]] = list(
     yaml.safe_load_all(
@@ -43,7 +44,7 @@ SAMPLES: list[dict[str, Any]] = list(
 def test_no_value_anywhere_makes_a_translation_fail():
     seed = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))
     made = 0
-    for number in range(int(os.environ.get("LICTOR_FUZZ_REQUESTS", "500"))):
+    for number in range(sample_size(int(os.environ.get("LICTOR_FUZZ_REQUESTS", "500")))):
         raw = wrong_json(random.Random(f"{seed}/{number}"), SAMPLES)
         try:
             documents = parse_json(raw)
@@ -51,7 +52,7 @@ def test_no_value_anywhere_makes_a_translation_fail():
             continue
         if isinstance(documents, list):
             made += bool(translate(documents).entries)
-    assert made > 50
+    assert made > sample_size(50)
 
 
 @pytest.mark.parametrize("spec", [None, 7, "a", [], {}, [1], {"a": {"b": []}}])

@@ -21,6 +21,7 @@ from mesh.envoy.resource import (
     Resources,
     SharedResources,
 )
+from tests.support.sampling import sample_size
 
 discovery_pb2 = pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
 SOURCE = tracemalloc.Filter(True, "*/mesh/envoy/delta/*")
@@ -467,7 +468,7 @@ class ParticularEnvoy:
             self.held = None
 
 
-@pytest.mark.parametrize("seed", range(300))
+@pytest.mark.parametrize("seed", range(sample_size(300)))
 def test_no_request_fails_while_everything_changes(seed: int) -> None:
     """Each route's version names its clusters, so that Envoy's stand-in can tell whether they are ready."""
     dice = random.Random(seed)

@@ -21,6 +21,7 @@ from tests.mesh.envoy import rbac_model
 from tests.mesh.policies import model
 from tests.mesh.policies.entries import decoded, policy, rule
 from tests.mesh.policies.model import Caller, Request
+from tests.support.sampling import sample_size
 
 OWN = "own.consul"
 PATTERNS = {
@@ -204,7 +205,7 @@ def compare(seed: int) -> list[bool]:
 
 
 def test_random_policies_decide_as_in_istio() -> None:
-    outcomes = [outcome for seed in range(300) for outcome in compare(seed)]
+    outcomes = [outcome for seed in range(sample_size(300)) for outcome in compare(seed)]
     assert 0.25 < sum(outcomes) / len(outcomes) < 0.75
 
 

@@ -29,6 +29,7 @@ from mesh.policies.revocation import may_revoke
 from mesh.policies.summaries import simplify_policies, summarize
 from mesh.requests import JwtRequirement, RequestMatch
 from tests.mesh.envoy import rbac_model
+from tests.support.sampling import sample_size
 
 DOMAINS = {"": "own.consul", "east": "east.consul"}
 MATCHES = (
@@ -141,7 +142,7 @@ def compare(seed):
 
 
 def test_envoy_the_built_in_proxy_summaries_and_revocations_agree():
-    outcomes = [outcome for seed in range(400) for outcome in compare(seed)]
+    outcomes = [outcome for seed in range(sample_size(400)) for outcome in compare(seed)]
     assert 0.25 < sum(outcomes) / len(outcomes) < 0.75
 
 

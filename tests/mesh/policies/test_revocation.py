@@ -20,6 +20,7 @@ from mesh.policies.authorization import (
 from mesh.policies.revocation import may_revoke
 from mesh.requests import JwtRequirement, RequestMatch
 from tests.mesh.envoy.rbac_model import Attributes, is_allowed
+from tests.support.sampling import sample_size
 
 SHOP, BATCH = Rule("shop", "web", action="allow"), Rule("batch", "web", action="allow")
 PEERS = (("east", "e.consul"),)
@@ -104,7 +105,7 @@ def test_no_call_that_envoy_would_newly_deny_is_missed():
     paths = ("/", "/a", "/a/b", "/A/b")
     requests = [Attributes(ServiceIdentity(*caller).uri, {":path": path}, {}) for caller in callers for path in paths]
     choice, kept = random.Random(1), 0
-    for _ in range(600):
+    for _ in range(sample_size(600)):
         items, default_allow = choice.sample(pool, 4), choice.random() < 0.5
         sides = [
             (rules(*part, default_allow=default_allow, peers=PEERS, has_namespaces=True), choice.random() < 0.8)
@@ -114,4 +115,4 @@ def test_no_call_that_envoy_would_newly_deny_is_missed():
             kept += 1
             before, after = (access_rules(*side) for side in sides)
             assert not [item for item in requests if is_allowed(before, item) and not is_allowed(after, item)], sides
-    assert kept > 300
+    assert kept > sample_size(300)

@@ -9,6 +9,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.structs.catalog import NodeService
 from tests.mesh.snapshot.world import World
+from tests.support.sampling import sample, sample_size
 
 SUITES = ["TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"]
 VERSIONS = {"TLSMinVersion": "TLSv1_1", "TLSMaxVersion": "TLSv1_2", "CipherSuites": SUITES}
@@ -304,7 +305,7 @@ async def test_every_field_has_an_effect() -> None:
     for proxy, entry in ENTRIES:
         before = await mesh.seen(proxy)
         assert before.listeners
-        for *path, last in fields(entry):
+        for *path, last in sample(list(fields(entry))):
             changed = copy.deepcopy(entry)
             place = changed
             for key in path:
@@ -321,4 +322,4 @@ async def test_every_field_has_an_effect() -> None:
                 idle.append(name)
             await mesh.write(**entry)
     assert not idle
-    assert heeded > 150, "most other values are accepted"
+    assert heeded > sample_size(150), "most other values are accepted"

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from model.acl.authorizer import Access, Resource
 from model.acl.decisions import ACCESSES, RuleEvaluator
 from model.acl.rules import empty_rules, parse_rules
+from tests.support.sampling import sample_size
 
 
 def decide(rules: str, resource: Resource, access: Access, name: str = "") -> bool | None:
@@ -120,7 +121,7 @@ def test_mesh_and_peering_default_to_the_operator_rule() -> None:
     assert decide('operator = "write"', "keyring", "read") is None
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=sample_size(150), deadline=None)
 @given(st.data())
 def test_adding_a_denial_never_grants_more(data: st.DataObject) -> None:
     names = st.text("ab/", max_size=3)

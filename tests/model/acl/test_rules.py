@@ -17,6 +17,7 @@ from model.acl.rules import (
     parse_rules,
     parse_stored_rules,
 )
+from tests.support.sampling import sample_size
 
 IN_HCL = """
 acl = "read"
@@ -142,7 +143,7 @@ def test_many_rules_are_accepted() -> None:
     assert len(parse_rules(text).named["key"].exact) == 2_000
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=sample_size(200), deadline=None)
 @given(st.text(alphabet='key_prefix"{}=[]readwritpolcyacl \n#/*<,:\\', max_size=120))
 def test_any_text_is_parsed_or_rejected(text: str) -> None:
     try:

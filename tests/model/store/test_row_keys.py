@@ -4,7 +4,8 @@ import ast
 
 from model.store.row_keys import check_key, free_ip_key, instance_key, link_key, virtual_ip_key
 from model.structs.catalog import ServiceRef
-from tests.model.sources import called_name, find_nodes
+from tests.support.sampling import sample_files
+from tests.support.sources import called_name, find_nodes, list_sources
 
 
 def test_only_names_of_nodes_and_services_ignore_case() -> None:
@@ -28,4 +29,5 @@ def test_no_key_of_several_parts_is_written_as_a_tuple() -> None:
         parts = (part for argument in node.args for part in ast.walk(argument))
         return any(isinstance(part, ast.Tuple) and len(part.elts) > 1 for part in parts)
 
-    assert find_nodes(has_literal_key, "server/state", "server/endpoints", "server/leader", "kv") == []
+    files = sample_files(list_sources("server/state", "server/endpoints", "server/leader", "kv"))
+    assert find_nodes(has_literal_key, files) == []

@@ -4,7 +4,8 @@ import ast
 import inspect
 
 from model.store import topics
-from tests.model.sources import called_name, find_nodes
+from tests.support.sampling import sample_files
+from tests.support.sources import called_name, find_nodes, list_sources
 
 
 def test_no_two_constructors_make_the_same_topic() -> None:
@@ -28,4 +29,5 @@ def test_no_topic_is_written_as_a_tuple_elsewhere() -> None:
             return False
         return any(isinstance(part, ast.Tuple) for argument in node.args for part in ast.walk(argument))
 
-    assert find_nodes(has_literal_topic, "agent", "server", "kv") == []
+    files = sample_files(list_sources("agent", "server", "kv"))
+    assert find_nodes(has_literal_topic, files) == []

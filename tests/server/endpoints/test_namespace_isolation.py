@@ -25,6 +25,7 @@ from server.query.writes import propose
 from server.raft.errors import LeadershipLost
 from tests.server.endpoints.fake import FakeServer
 from tests.support.namespaces import create_command, mark_command, purge_command
+from tests.support.sampling import sample_size
 
 NAMESPACES = ("default", "prod", "staging")
 READ_ARGS = (
@@ -139,7 +140,7 @@ async def change_at_random(server, chance) -> str | None:
     return namespace
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sample_size(3)))
 async def test_a_change_wakes_the_watchers_of_what_it_changes_and_none_in_other_namespaces(seed):
     server, chance = await make_server(), random.Random(seed)
     for _ in range(100):

@@ -11,6 +11,7 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from tests.server.state.helpers import Machine, NotingWatch, check, service
+from tests.support.sampling import sample_size
 
 ID_A = "aaaaaaaa-0000-0000-0000-000000000000"
 ID_B = "bbbbbbbb-0000-0000-0000-000000000000"
@@ -245,7 +246,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=sample_size(60), deadline=None)
 @given(steps)
 def test_no_reader_misses_a_change(ops: list[tuple[str, str, str, object]]) -> None:
     """Whatever changes an answer must fire its watch and raise its index; indexes never go back."""

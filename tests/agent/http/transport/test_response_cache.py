@@ -23,6 +23,7 @@ from server.query import state_cache
 from server.raft.errors import NotLeader
 from tests.agent.http.transport.world import Line, World
 from tests.server.endpoints.random_writes import NAMES, NODES, SERVICES, WRITE, write
+from tests.support.sampling import sample_size
 from tests.support.waiting import until_async
 
 TARGETS = (
@@ -55,7 +56,7 @@ def responses(world: World) -> int:
     return sum(len(reply.encoded) for reply in world.replies.kept.entries.values())
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=sample_size(60), deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=25))
 def test_a_cached_response_equals_a_fresh_one_after_any_writes(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:
@@ -77,7 +78,7 @@ def refuse(question: Callable[[], Any]) -> Any:
     raise WouldBlock
 
 
-@settings(max_examples=8, deadline=None)
+@settings(max_examples=sample_size(8), deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12))
 def test_a_response_computed_off_the_loop_equals_a_fresh_one(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:
@@ -94,7 +95,7 @@ def test_a_response_computed_off_the_loop_equals_a_fresh_one(writes: list[tuple[
         asyncio.run(run())
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=sample_size(40), deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12))
 def test_a_waiter_wakes_exactly_when_the_index_advances(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:

@@ -7,12 +7,13 @@ import pytest
 from mesh.services.labels import MAIN_SERVICE
 from mesh.snapshot.calls import transparent
 from tests.mesh.snapshot.world import World
+from tests.support.sampling import sample_size
 
 SERVICES = ("a", "b", "c", "d")
 ADDRESSES = [f"10.0.1.{number}" for number in range(1, 9)]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(sample_size(12)))
 async def test_an_update_equals_a_new_composition(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     dice, world, updates = random.Random(seed), World(), []
     real = transparent._CallsComposer.update_endpoints

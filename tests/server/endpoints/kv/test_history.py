@@ -19,6 +19,7 @@ from server.fsm import restore_command
 from server.leader import housekeeping
 from server.leader.housekeeping import Housekeeping
 from tests.server.endpoints.fake import FakeServer
+from tests.support.sampling import sample_size
 
 SECOND = 10**9
 
@@ -61,7 +62,7 @@ OPERATIONS = st.tuples(
 )
 
 
-@settings(max_examples=150)
+@settings(max_examples=sample_size(150))
 @given(st.lists(st.lists(OPERATIONS, min_size=1, max_size=3), max_size=25), st.integers(500, 8000))
 def test_reads_at_any_retained_index_return_that_state(steps: list[list[Any]], size: int) -> None:
     async def play() -> None:

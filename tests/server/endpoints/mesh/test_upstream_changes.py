@@ -20,6 +20,7 @@ from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.mesh.entries import delete, entry, put
 from tests.server.endpoints.mesh.random_mesh import RandomMesh
 from tests.support.namespaces import create_command
+from tests.support.sampling import sample_size
 
 UPSTREAMS = "Internal.IntentionUpstreams"
 
@@ -33,7 +34,7 @@ def rows(reply: Any) -> Any:
     return msgspec.structs.replace(reply, index=0)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sample_size(4)))
 async def test_no_change_is_missed_and_a_restored_server_agrees(seed: int) -> None:
     server, namespaces = await acl_server(default_allow=seed % 3 == 0), ("", "shop", "lab")
     for namespace in namespaces[1:]:

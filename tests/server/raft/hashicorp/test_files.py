@@ -13,13 +13,14 @@ from server.raft.hashicorp.log_entries import LogEntry
 from server.raft.hashicorp.segments import Segment, read_entries
 from tests.support.consul.data_directory import PAGE, bolt_file, segment_file
 from tests.support.mutate import wrong_bytes
+from tests.support.sampling import sample_size
 
 
 def opened(data: bytes) -> BoltFile:
     return BoltFile(lambda offset, size: data[offset : offset + size], len(data))
 
 
-@settings(max_examples=50)
+@settings(max_examples=sample_size(50))
 @given(st.dictionaries(st.binary(min_size=1, max_size=20), st.binary(max_size=9000), max_size=40), st.integers(1, 12))
 def test_a_bucket_is_read_forwards_and_backwards(rows: dict[bytes, bytes], per_leaf: int) -> None:
     bolt = opened(bolt_file({b"a": {b"x": b"y"}, b"logs": rows}, per_leaf))

@@ -12,6 +12,7 @@ from server.raft.errors import CorruptLog, DiskFull
 from server.raft.protocol.messages import Entry, HardState
 from server.raft.storage.disk import SECTOR, PosixDirectory, PosixFile
 from server.raft.storage.log import HEADER, WriteAheadLog
+from tests.support.sampling import sample_size
 
 
 def entries(first: int, count: int, term: int = 1) -> list[Entry]:
@@ -65,7 +66,7 @@ def test_a_reset_discards_the_log(tmp_path: Path) -> None:
     assert (loaded.log.base_index, loaded.log.base_term, loaded.log.last_index) == (50, 2, 51)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=sample_size(40), deadline=None)
 @given(cut=st.integers(1, 4000))
 def test_a_torn_write_is_cut_off(tmp_path_factory: pytest.TempPathFactory, cut: int) -> None:
     folder = tmp_path_factory.mktemp("wal")

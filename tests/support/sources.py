@@ -2,13 +2,18 @@
 
 import ast
 from collections.abc import Callable
+from pathlib import Path
 
 from tests.support.tools import ROOT
 
 
-def find_nodes(matches: Callable[[ast.AST], bool], *folders: str) -> list[str]:
-    """Return the file and the text of each matching node in some folders of the repository."""
-    files = [file for folder in folders for file in sorted((ROOT / folder).rglob("*.py"))]
+def list_sources(*folders: str) -> list[Path]:
+    """Return the Python files in some folders of the repository."""
+    return [file for folder in folders for file in sorted((ROOT / folder).rglob("*.py"))]
+
+
+def find_nodes(matches: Callable[[ast.AST], bool], files: list[Path]) -> list[str]:
+    """Return the file and the text of each matching node."""
     assert files
     return [
         f"{file.relative_to(ROOT)}: {ast.unparse(node)}"
