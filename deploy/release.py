@@ -68,7 +68,7 @@ def _check(directory: Path) -> int:
             return code
         site.build(directory / "site", Path(pictures))
     print("installing and using what was built ...", flush=True)
-    tests = ["./dev", "test", "--system", "--all", "tests/system/deploy", "tests/system/upgrade"]
+    tests = ["./dev", "test", "--system", "deploy", "upgrade"]
     return run_interruptible(tests, {"LICTOR_RELEASE": str(directory)})
 
 

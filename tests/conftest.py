@@ -15,9 +15,11 @@ from hypothesis import HealthCheck, settings
 
 from tests.support import tools
 from tests.support.process import Agent
+from tests.support.runner.budget import sum_serial_seconds
+from tests.support.runner.quick import QUICK
+from tests.support.runner.records import read_records
+from tests.support.sampling import sample_size
 
-QUICK = "smoke or not system"
-"""The tests of plain `./dev test`."""
 SYSTEM_TESTS = tools.ROOT / "tests" / "system"
 """All tests in this folder have the marker `system`."""
 
@@ -30,6 +32,7 @@ EXPLORE = bool(os.environ.get("LICTOR_EXPLORE"))
 settings.register_profile(
     "patient",
     deadline=None,
+    max_examples=sample_size(100),
     suppress_health_check=[HealthCheck.too_slow],
     derandomize=not EXPLORE,
 )
@@ -90,26 +93,21 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Mark the system tests, and keep tests that share a fixture of their module, mostly an agent, on one worker.
 
     Else each worker starts an agent of its own for the module's tests that it happens to get, in an order that no two
-    runs have in common. Workers begin with the modules that may take longest, so that none holds up the end of the run:
-    those that say so, then those that share something.
+    runs have in common. Workers begin with the system tests that take longest, so that none holds up the end.
     """
     for item in items:
         if item.path.is_relative_to(SYSTEM_TESTS):
             item.add_marker(pytest.mark.system)
         if isinstance(item, pytest.Function) and not item.get_closest_marker("xdist_group") and _shares(item):
-            item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
+            item.add_marker(pytest.mark.xdist_group(_module_of(item)))
     if hasattr(config, "workerinput"):
-        limits: dict[Path, float] = {}
-        for item in items:
-            limits[item.path] = max(limits.get(item.path, 0), _limit(item))
-        items.sort(key=lambda item: -limits[item.path])
+        system_modules = {_module_of(item) for item in items if item.get_closest_marker("system")}
+        seconds = sum_serial_seconds(system_modules, read_records(tools.ROOT))
+        items.sort(key=lambda item: -seconds.get(_module_of(item), 0))
 
 
-def _limit(item: pytest.Item) -> float:
-    """A test's declared timeout in seconds; less than one if it only belongs to a group."""
-    if timeout := item.get_closest_marker("timeout"):
-        return float(timeout.args[0])
-    return 1.0 if item.get_closest_marker("system") else 0.5 if item.get_closest_marker("xdist_group") else 0.0
+def _module_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
 
 
 def _shares(item: pytest.Function) -> bool:

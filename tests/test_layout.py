@@ -50,6 +50,12 @@ def test_no_file_imports_a_test_file():
     assert [str(file) for file in files if any(name.startswith("test_") for name in imported_names(file))] == []
 
 
+def test_no_helper_samples():
+    """`./dev test --long` would miss the tests that use it."""
+    helpers = [file for file in modules("tests") if not file.match("test_*.py")]
+    assert [str(file) for file in helpers if "sampling" in imported_names(file)] == ["tests/conftest.py"]
+
+
 def test_a_common_term_names_one_class():
     definition = re.compile(r"^class (Condition|Decision|Scope|Selection)\b", re.MULTILINE)
     counts = Counter(name for file in modules(*PACKAGES) for name in definition.findall((ROOT / file).read_text()))

@@ -44,20 +44,23 @@ class Recorder:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._tests, self._modules, self._cpu = Counter(), Counter(), Counter()
+        self._outcomes: dict[str, str] = {}
 
     def pytest_runtest_logreport(self, report):
         self._tests[report.nodeid] += report.duration
+        if report.failed or self._outcomes.get(report.nodeid, "passed") == "passed":
+            self._outcomes[report.nodeid] = report.outcome
         self._modules[report.fspath] += report.duration
         self._cpu[report.fspath] += dict(report.user_properties).get("cpu", 0.0)
 
     def pytest_terminal_summary(self, terminalreporter):
         modules = [f"{seconds:.1f}\t{self._cpu[name]:.1f}\t{name}" for name, seconds in self._modules.most_common()]
-        tests = [f"{seconds:.3f}\t\t{name}" for name, seconds in self._tests.most_common()]
-        head = ["seconds\tCPU\tname", f"{self._modules.total():.1f}\t{self._cpu.total():.1f}\tall"]
+        tests = [f"{seconds:.3f}\t\t{name}\t{self._outcomes[name]}" for name, seconds in self._tests.most_common()]
+        total = f"{self._modules.total():.1f}\t{self._cpu.total():.1f}\tall"
         self._file.parent.mkdir(parents=True, exist_ok=True)
-        self._file.write_text("\n".join([*head, *modules, *tests, ""]))
+        self._file.write_text("\n".join(["seconds\tCPU\tname\toutcome", total, *modules, *tests, ""]))
         terminalreporter.section(f"slowest modules (all tests: {self._file})")
-        terminalreporter.write_line("\n".join([*head, *modules[:SLOWEST]]))
+        terminalreporter.write_line("\n".join(["seconds\tCPU\tname", total, *modules[:SLOWEST]]))
 
 
 def pytest_addoption(parser):

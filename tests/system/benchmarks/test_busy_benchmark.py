@@ -3,15 +3,11 @@
 import subprocess
 import sys
 
-import pytest
-
 from benchmarks import busy, quick
 from benchmarks.support.clusters import LictorCluster
 from benchmarks.support.fleet import LISTENERS, Size, fleet_in, secured
 from benchmarks.support.measure import cpu_with_ended_children
 from tests.support.waiting import until_async
-
-pytestmark = pytest.mark.on_change("benchmarks")
 
 
 async def test_a_row_has_all_its_figures() -> None:

@@ -1,10 +1,6 @@
 """The DNS benchmark measures a server and a client that really respond."""
 
-import pytest
-
 from benchmarks.dns import ROWS, table
-
-pytestmark = pytest.mark.on_change("benchmarks")
 
 
 async def test_every_row_is_measured_on_a_server_and_on_a_client() -> None:

@@ -11,8 +11,6 @@ from benchmarks.support.measure import Figure, print_table
 from benchmarks.support.workload import Workload
 from tests.support.tools import need_program
 
-pytestmark = pytest.mark.on_change("benchmarks")
-
 
 def test_a_workload_varies_its_requests() -> None:
     work = Workload("PUT", "/v1/kv/a%d", '{"x": %n}', modulus=10)

@@ -7,8 +7,6 @@ from benchmarks import documents, envoys, mesh, sidecars
 from benchmarks.support.large_mesh import Mix
 from tests.support.tools import lacking
 
-pytestmark = pytest.mark.on_change("benchmarks")
-
 
 async def test_streams_are_counted() -> None:
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")

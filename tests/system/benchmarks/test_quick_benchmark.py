@@ -15,8 +15,6 @@ from benchmarks.support.http_load import load
 from benchmarks.support.measure import LOST, Figure
 from tests.support.tools import need_program
 
-pytestmark = pytest.mark.on_change("benchmarks")
-
 
 def measure_of(costs: Iterable[float]) -> quick.Measure:
     remaining = iter(costs)

@@ -8,8 +8,6 @@ import pytest
 from benchmarks import datacenter, growth, overhead, soak, trouble
 from benchmarks.support import membership
 
-pytestmark = pytest.mark.on_change("benchmarks")
-
 
 async def test_growth_is_measured_and_drawn() -> None:
     curves = await growth.measure((1, 2), 1)

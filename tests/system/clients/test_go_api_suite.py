@@ -22,10 +22,7 @@ from tests.system.clients.go_build import API_SUITE, build, copy_module
 pytestmark = [
     pytest.mark.timeout(1500),
     pytest.mark.xdist_group("go suites"),
-    pytest.mark.on_change("tests/system/clients/go_api_suite"),
 ]
-on_api_change = pytest.mark.on_change("agent/http", "model/structs", "server/endpoints")
-"""Version 2 has nearly the same tests as version 1, and goes without this."""
 
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
@@ -119,9 +116,7 @@ def check_suite(binary: Path, here: Path, known_failures: Collection[str], names
     return set(ended)
 
 
-@pytest.mark.parametrize(
-    "package", [name if "/v2" in name else pytest.param(name, marks=on_api_change) for name in PACKAGES]
-)
+@pytest.mark.parametrize("package", PACKAGES)
 def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     binary = build(API_SUITE, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
     command = tmp_path / "bin" / "consul"
@@ -132,7 +127,6 @@ def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     assert len(ran) >= PACKAGES[package], sorted(ran)
 
 
-@on_api_change
 def test_the_enterprise_suite_passes_with_namespaces(tmp_path: Path) -> None:
     """Runs only the tests that mention namespaces or partitions; the others expect what they do without the tag."""
     source = copy_module(API_SUITE, MODULE, tmp_path / "module")

@@ -37,7 +37,6 @@ async def test_without_envoy_the_faulty_service_has_an_instance_that_is_down(tmp
             demo.stop()
 
 
-@pytest.mark.on_change("agent/demo")
 def test_after_the_tour_only_one_service_is_faulty() -> None:
     pytest.importorskip("envoy", reason="needs lictor[envoy]")
 

@@ -37,8 +37,6 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     return build(tmp_path_factory.mktemp("dist"))
 
 
-on_packaging_change = pytest.mark.on_change("pyproject.toml", "deploy", "lictor", "eventloop/launcher.py")
-
 NAMESAKES = ("agent", "model", "server", "ui")
 """Unrelated packages of the same names, in the same environment and in the working directory."""
 

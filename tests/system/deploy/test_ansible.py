@@ -43,7 +43,6 @@ def add_host(network, name, folder):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.on_change("deploy/ansible", "agent/cli/commands/cluster", "docs/compose-and-ansible.md")
 def test_the_playbook_makes_a_cluster_changes_nothing_when_repeated_and_adds_hosts(tmp_path):
     need_program("ansible-playbook"), need_program("nsenter")
     write_script(tmp_path / "bin/ssh", SSH.format(folder=tmp_path))

@@ -8,20 +8,10 @@ import pytest
 from model.operating_system import can_open_peer_process
 from tests.support.containers.podman import make_debian, podman_shell
 from tests.support.terminal import code_blocks, type_until_seen
-from tests.system.deploy.conftest import on_packaging_change
 
 pytestmark = [
     pytest.mark.xdist_group("packages"),
     pytest.mark.timeout(3600),
-    on_packaging_change,
-    pytest.mark.on_change(
-        "agent/host",
-        "agent/on_demand",
-        "agent/workload_api",
-        "docs/installing.md",
-        "docs/upgrading.md",
-        "docs/on-demand.md",
-    ),
 ]
 
 TOOLS = ("systemd-sysv", "systemd-resolved", "dbus", "polkitd", "sudo", "python3", "curl", "man-db")

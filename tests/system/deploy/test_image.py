@@ -72,9 +72,6 @@ def docker(builder, tmp_path):
         yield shell
 
 
-@pytest.mark.on_change(
-    "deploy/compose", "deploy/Containerfile", "agent/cli/commands/cluster", "docs/compose-and-ansible.md"
-)
 def test_in_compose_only_allowed_calls_pass_and_the_cluster_outlives_its_containers(docker):
     start, commands = code_blocks("docs/compose-and-ansible.md", "sh")[:2]
     last_call, lictor = start.splitlines()[-1], "docker compose exec agent lictor"

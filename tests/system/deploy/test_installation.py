@@ -18,7 +18,6 @@ from agent.config.version import VERSION
 from tests.support.sandbox import run_outside
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import ROOT, is_root, lacking, need_namespaces, need_program
-from tests.system.deploy.conftest import on_packaging_change
 
 pytestmark = [pytest.mark.xdist_group("installations"), pytest.mark.timeout(900)]
 
@@ -149,7 +148,6 @@ def test_after_pip_with_envoy_the_whole_demo_runs(user: User) -> None:
         assert words in output
 
 
-@on_packaging_change
 @pytest.mark.parametrize(
     "commands",
     [
@@ -170,7 +168,6 @@ def test_after_uv_a_cluster_starts(user: User, commands: str) -> None:
         assert terminal.type("lictor kv put greeting ave >/dev/null && lictor kv get greeting").strip() == "ave"
 
 
-@on_packaging_change
 def test_the_wheel_installs_in_an_environment(user: User, built: tuple[Path, Path]) -> None:
     def at_home(commands: str) -> str:
         return commands.replace("/opt/", "~/opt/")
@@ -182,7 +179,6 @@ def test_the_wheel_installs_in_an_environment(user: User, built: tuple[Path, Pat
         type_until_seen(terminal, at_home("/opt/lictor/bin/python -m lictor members"), "alive")
 
 
-@on_packaging_change
 def test_uvx_and_pipx_take_the_wheel_and_pipx_upgrades_it(user: User, built: tuple[Path, Path]) -> None:
     for name in ("pipx", "uv", "uvx"):
         add_program(user, name)

@@ -17,7 +17,7 @@ from deploy.wheel import build
 from tests.support.consul.archives import extract
 from tests.support.process import Agent
 from tests.support.tools import ROOT, need_program
-from tests.system.deploy.conftest import NAMESAKES, add_namesakes, on_packaging_change
+from tests.system.deploy.conftest import NAMESAKES, add_namesakes
 from tests.system.upgrade.releases import RELEASES, checkout
 
 ELSEWHERE = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "VIRTUAL_ENV")}
@@ -27,7 +27,6 @@ ELSEWHERE = {key: value for key, value in os.environ.items() if key not in ("PYT
 pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(900)]
 
 
-@on_packaging_change
 def test_the_same_tree_gives_the_same_bytes(built: tuple[Path, Path], tmp_path: Path) -> None:
     with tarfile.open(built[1]) as archive:
         extract(archive, tmp_path)
@@ -60,7 +59,6 @@ def test_packages_with_the_same_names_are_unaffected(installed: Path, tmp_path: 
         assert done.stdout == b"somebody else\n"
 
 
-@on_packaging_change
 def test_the_wheel_upgrades_a_release_with_a_different_layout(built: tuple[Path, Path], tmp_path: Path) -> None:
     older, _ = build(tmp_path / "dist", checkout(list(RELEASES)[-1]))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)

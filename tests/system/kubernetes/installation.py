@@ -9,8 +9,6 @@ from typing import Any
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
 
-SOURCES = ("kubernetes_controller", "tests/support/kubernetes", "tests/system/kubernetes/installation.py")
-"""What every story on Kubernetes is about, for the marker `on_change`."""
 VM = "10.244.200.1"
 
 

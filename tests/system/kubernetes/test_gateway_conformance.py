@@ -58,7 +58,7 @@ MESH_FEATURES = (
 """The features supported between services, which no cluster resource declares."""
 LABELS = ("consul.hashicorp.com/connect-inject=true", "consul.hashicorp.com/transparent-proxy=true")
 
-pytestmark = [pytest.mark.extended, pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 
 
 @pytest.fixture

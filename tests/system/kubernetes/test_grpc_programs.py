@@ -8,12 +8,11 @@ import pytest
 
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
-from tests.system.kubernetes.installation import SOURCES, manifests, pod_of, rolled_out
+from tests.system.kubernetes.installation import manifests, pod_of, rolled_out
 from tests.system.mesh.proxyless.programs import PYTHON
 
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "agent/proxyless", "connect_proxy/proxyless", "mesh/proxyless"),
 ]
 PROGRAM = shlex.join(PYTHON)
 POLICY = """

@@ -16,12 +16,11 @@ from mesh.identity.agent_ca import create_authority
 from tests.support.kubernetes.app import APP
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
-from tests.system.kubernetes.installation import SOURCES, manifests, rolled_out
+from tests.system.kubernetes.installation import manifests, rolled_out
 
 pytestmark = [
     pytest.mark.xdist_group("ingress"),
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "mesh/documents"),
 ]
 
 Object = dict[str, Any]

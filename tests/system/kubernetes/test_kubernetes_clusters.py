@@ -24,12 +24,11 @@ from tests.support.netns import enter_named
 from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import need_program
-from tests.system.kubernetes.installation import SOURCES, VM, condition, entry, pod_of
+from tests.system.kubernetes.installation import VM, condition, entry, pod_of
 
 pytestmark = [
     pytest.mark.xdist_group("kubernetes-clusters"),
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "docs/kubernetes-clusters.md"),
 ]
 
 PAGE = "docs/kubernetes-clusters.md"

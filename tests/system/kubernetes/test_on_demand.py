@@ -19,12 +19,11 @@ from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks
 from tests.support.tools import need_program
-from tests.system.kubernetes.installation import SOURCES, entry, manifests, pod_of, rolled_out
+from tests.system.kubernetes.installation import entry, manifests, pod_of, rolled_out
 
 pytestmark = [
     pytest.mark.xdist_group("kubernetes-on-demand"),
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "agent/on_demand", "docs/on-demand.md"),
 ]
 
 ANNOTATE, CALL, LINK_KNATIVE, CALL_KNATIVE = code_blocks("docs/on-demand.md", "sh")[4:]

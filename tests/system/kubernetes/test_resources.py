@@ -7,9 +7,9 @@ import pytest
 
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
-from tests.system.kubernetes.installation import SOURCES, manifests, rolled_out
+from tests.system.kubernetes.installation import manifests, rolled_out
 
-pytestmark = [pytest.mark.xdist_group("resources"), pytest.mark.timeout(900), pytest.mark.on_change(*SOURCES)]
+pytestmark = [pytest.mark.xdist_group("resources"), pytest.mark.timeout(900)]
 
 NAMESPACES = """
 {apiVersion: v1, kind: Namespace, metadata: {name: quota, labels: {istio-injection: enabled}}}

@@ -12,12 +12,11 @@ from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import need_program
-from tests.system.kubernetes.installation import SOURCES, pod_of, rolled_out
+from tests.system.kubernetes.installation import pod_of, rolled_out
 
 pytestmark = [
     pytest.mark.xdist_group("restricted-pods"),
     pytest.mark.timeout(900),
-    pytest.mark.on_change(*SOURCES, "mesh/redirection.py", "docs/restricted-pods.md"),
 ]
 
 GREETING = "hello from the application"

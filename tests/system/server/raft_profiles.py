@@ -30,10 +30,3 @@ def build(seed: int, profile: str = "", **options: Any) -> Cluster:
     names = list(PROFILES)
     faults = DAMAGE.get(profile) or PROFILES[profile or names[seed % len(names)]]
     return Cluster(seed, faults, leases=bool(seed // len(names) % 2) or profile == "patient", **options)
-
-
-SOURCES = (
-    *("server/raft", "model/durable_files.py", "model/operating_system.py"),
-    *("tests/server/raft", "tests/system/server/raft_profiles.py"),
-)
-"""The files that decide what happens in a schedule."""

@@ -16,9 +16,7 @@ from server.raft.protocol.quorum import UNLIMITED, joint_value
 from server.raft.protocol.ready import Ready, Role
 from server.raft.storage.log import LoadedLog, WriteAheadLog
 from tests.server.raft.simulated_cluster import Server
-from tests.system.server.raft_profiles import SOURCES, STEPS, build
-
-pytestmark = pytest.mark.on_change(*SOURCES)
+from tests.system.server.raft_profiles import STEPS, build
 
 SEEDS = 4000
 

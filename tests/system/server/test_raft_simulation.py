@@ -10,9 +10,7 @@ from multiprocessing import get_context
 import pytest
 
 from tests.server.raft.simulated_cluster import Cluster, Faults
-from tests.system.server.raft_profiles import SOURCES, STEPS, build
-
-pytestmark = pytest.mark.on_change(*SOURCES)
+from tests.system.server.raft_profiles import STEPS, build
 
 SCHEDULES = int(os.environ.get("LICTOR_RAFT_SCHEDULES", "2000"))
 BATCH = 100

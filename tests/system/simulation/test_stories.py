@@ -14,7 +14,7 @@ from tests.system.simulation.mutants import MUTANTS
 from tests.system.simulation.story import LONG_EVERY, SEQUENCES
 
 STORIES, AT_ONCE = 200, 50
-*FURTHER, USUAL = range(LONG_EVERY - STORIES + 1, LONG_EVERY, AT_ONCE)
+BATCHES = range(LONG_EVERY - STORIES + 1, LONG_EVERY, AT_ONCE)
 """The first story of each batch; the last batch ends with a long one."""
 HUNT = 60
 """The number of stories within which a mutant must be detected; most are caught in the first."""
@@ -28,13 +28,12 @@ def play(*arguments: object) -> str:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("first", [*(pytest.param(first, marks=pytest.mark.extended) for first in FURTHER), USUAL])
+@pytest.mark.parametrize("first", BATCHES)
 def test_clients_get_no_wrong_answer(first: int) -> None:
     assert f" {AT_ONCE * SEQUENCES} sequences, " in play(first, AT_ONCE)
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.on_change("tests/system/simulation", "server", "kv", "agent/cluster")
 @pytest.mark.parametrize("half", [0, 1])
 def test_each_mutant_is_noticed_by_its_check(half: int) -> None:
     names = list(MUTANTS)[half::2]

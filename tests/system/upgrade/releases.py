@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.consul.archives import extract
-from tests.support.tools import CACHE, ROOT, lacking
+from tests.support.tools import CACHE, ROOT, lacking, need_program
 
 RELEASES = {
     "69b4e61": "0.1.0",
@@ -39,7 +39,9 @@ def checkout(commit: str) -> Path:
     tree = TREES / commit
     if tree.exists():
         return tree
-    done = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    if not (ROOT / ".git").exists():
+        pytest.skip(f"needs the release {commit} in the repository's history, and this tree has no .git")
+    done = subprocess.run([need_program("git"), "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if done.returncode:
         _explain(commit)
     TREES.mkdir(parents=True, exist_ok=True)

@@ -23,7 +23,7 @@ from tests.system.upgrade.mesh import Mesh, mesh
 from tests.system.upgrade.namespaces import LAST_WITHOUT_NAMESPACES, check_namespace, check_refusal, create_namespace
 from tests.system.upgrade.releases import RELEASES, checkout, program
 
-OLDEST, *_, LATEST = RELEASES
+*EARLIER, LATEST = RELEASES
 NEXT = "99.0.0"
 TOKEN = "b1d5a7a0-3f5e-4c8e-9a53-0d1c2b3a4f5e"
 SECURED = {
@@ -131,15 +131,7 @@ def begin_to_use_namespaces(servers: list[Agent], host: Agent, client: Agent, se
     return load
 
 
-def choose_marks(commit: str) -> list[pytest.MarkDecorator]:
-    if commit == LATEST:
-        return [pytest.mark.smoke]
-    return [] if commit == OLDEST or RELEASES[commit] == LAST_WITHOUT_NAMESPACES else [pytest.mark.extended]
-
-
-@pytest.mark.parametrize(
-    "release", [*(pytest.param(commit, marks=choose_marks(commit)) for commit in RELEASES), "this"]
-)
+@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
 def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.kubernetes.control_plane import ControlPlane
-from tests.support.tools import CACHE, lacking
+from tests.support.sandbox import run_outside
+from tests.support.tools import CACHE, lacking, need_program
 
 RELEASE = "1.6.3"
 CLASS = """
@@ -17,10 +18,13 @@ spec: {controllerName: lictor.io/gateways}
 
 
 def need_gateway_api(part: str = "definitions") -> Path:
-    """The folder with the API's definitions and, if they were built, the suite; the test is skipped without `part`."""
+    """The folder with the API's definitions and its suite. Gets `part` if it is missing, or skips the test."""
     found = CACHE / f"gateway-api-{RELEASE}"
     if not (found / part).exists():
-        lacking(f"needs the Gateway API's {part}; tests/support/kubernetes/gateway_api/make gets it with Go")
+        need_program("go")
+        done = run_outside([Path(__file__).with_name("make"), part], capture_output=True, text=True)
+        if not (found / part).exists():  # If `make` failed, another test may have been faster.
+            lacking(f"needs the Gateway API's {part}: {done.stderr[-500:]}")
     return found
 
 

@@ -15,7 +15,6 @@ from tests.system.upgrade.releases import checkout
 
 pytestmark = [
     pytest.mark.timeout(600),
-    pytest.mark.on_change("agent/cli/commands/cluster", "server/endpoints/acl", "server/endpoints/operator"),
 ]
 
 

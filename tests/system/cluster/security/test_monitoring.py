@@ -45,7 +45,6 @@ def issue_old_certificate(server: Machine, client: Machine) -> None:
     (client.home / CONFIG / "own.json").write_text(json.dumps({"auto_encrypt": {"tls": False}, "tls": tls}))
 
 
-@pytest.mark.on_change("agent/telemetry", "agent/http/metrics_port.py", "agent/cli/commands/agent/scrape_job.py")
 @pytest.mark.timeout(600)
 def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
     need_program("curl"), need_program("promtool"), need_program(str(Path(sys.executable).with_name("envoy")))

@@ -9,25 +9,14 @@ import pytest
 
 from tests.mesh.spiffe.foreign_domain import ForeignDomain
 from tests.support.kubernetes.real_node import NODE
-from tests.system.kubernetes.installation import SOURCES
 from tests.system.kubernetes.workloads.metrics_api import serve_metrics
 from tests.system.kubernetes.workloads.namespace import MODES, OUTSIDE
 from tests.system.mesh.proxyless.programs import PYTHON
 
 pytestmark = [pytest.mark.xdist_group("workloads"), pytest.mark.timeout(1800)]
 
-on_change = pytest.mark.on_change(*SOURCES, "mesh/snapshot", "tests/system/kubernetes/workloads")
-routine_with_sidecars = pytest.mark.parametrize(
-    "mode",
-    [
-        pytest.param("plain", marks=pytest.mark.extended),
-        pytest.param("sidecar", marks=on_change),
-        pytest.param("node", marks=pytest.mark.extended),
-    ],
-)
 
-
-@routine_with_sidecars
+@pytest.mark.parametrize("mode", MODES)
 def test_probes_and_hooks_give_their_own_results_under_strict_mutual_tls(namespace):
     def list_statuses():
         return {status["name"]: status for status in namespace.get("pod", "probes")["status"]["containerStatuses"]}
@@ -50,7 +39,7 @@ def test_probes_and_hooks_give_their_own_results_under_strict_mutual_tls(namespa
     assert (log.count("GET /started "), log.count("GET /drain ")) == (1, 1)
 
 
-@routine_with_sidecars
+@pytest.mark.parametrize("mode", MODES)
 def test_every_port_of_every_pod_is_reachable_and_policies_hold_for_it(namespace):
     namespace.apply("ports")
     namespace.apply("web")
@@ -78,7 +67,7 @@ def test_every_port_of_every_pod_is_reachable_and_policies_hold_for_it(namespace
         namespace.expect_counted(app, 30 * len(ports[app]))
 
 
-@routine_with_sidecars
+@pytest.mark.parametrize("mode", MODES)
 def test_a_redis_cluster_forms_and_redirects_its_clients(namespace):
     members = [f"redis-{number}.redis-headless" for number in range(3)]
     namespace.apply("redis")
@@ -100,7 +89,6 @@ def test_a_redis_cluster_forms_and_redirects_its_clients(namespace):
     namespace.expect_counted("redis", 20)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["sidecar", "node"])
 def test_stat_shows_the_calls_that_a_policy_denied(namespace):
     namespace.apply("only-client")
@@ -115,7 +103,6 @@ def test_stat_shows_the_calls_that_a_policy_denied(namespace):
     namespace.expect(lambda: [namespace.count(name, figures=["Denied"]) for name in ("web", "store")], [20, 10])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 def test_a_cron_job_calls_a_service_and_completes(namespace):
     namespace.apply("web")
@@ -128,7 +115,6 @@ def test_a_cron_job_calls_a_service_and_completes(namespace):
     namespace.expect_counted("web", 2, source="default")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
 def test_no_request_fails_while_a_deployment_under_a_quota_is_scaled_and_rolled_out(namespace):
     def scale_and_roll_out():
@@ -155,7 +141,6 @@ def test_no_request_fails_while_a_deployment_under_a_quota_is_scaled_and_rolled_
     namespace.expect_counted("web", statuses.total(), figures=["Requests"])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["sidecar", "node"])
 def test_grpc_programs_without_proxies_follow_a_rollout_and_policies(namespace):
     def call(source, count=1):
@@ -184,7 +169,6 @@ def test_grpc_programs_without_proxies_follow_a_rollout_and_policies(namespace):
         changes.result()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["sidecar", "node"])
 def test_a_pod_admits_only_the_foreign_caller_that_a_policy_names(namespace, tmp_path):
     corp, billing = ForeignDomain(), "spiffe://corp.example/billing"

@@ -11,7 +11,6 @@ from tests.system.kubernetes.workloads.namespace import MODES, OUTSIDE
 pytestmark = [
     pytest.mark.xdist_group("workloads"),
     pytest.mark.timeout(1800),
-    pytest.mark.extended,
     pytest.mark.parametrize("mode", MODES),
     pytest.mark.usefixtures("servers_image"),
 ]

@@ -25,7 +25,7 @@ from tests.support.process import dev_agent, free_ports
 from tests.support.waiting import until
 from tests.system.mesh.proxyless.programs import LIBRARIES, Program, shares_commands
 
-pytestmark = [pytest.mark.timeout(1500), shares_commands, pytest.mark.on_change("mesh/proxyless", "tests/mesh/golden")]
+pytestmark = [pytest.mark.timeout(1500), shares_commands]
 
 
 async def compose_cases():
