@@ -15,8 +15,12 @@ BUDGET_MINUTES = 18
 PART_MINUTES = 28
 """For a part of `.ci/run --all`, which then takes at most 40 minutes with its setup, and on a slower machine."""
 ALWAYS = ("tests/system/deploy/test_wheel.py", "tests/system/support/test_wheel_environment.py")
-ALONE = ("tests/system/kubernetes/test_gateway_conformance.py",)
-"""These run after the others, one test at a time: their time limits are fixed, and a starved Envoy misses them."""
+ALONE = (
+    "tests/system/kubernetes/test_gateway_conformance.py",  # Its time limits are fixed; a starved Envoy misses them.
+    "tests/system/kubernetes/workloads/test_pods.py",  # A real node keeps both cores busy.
+    "tests/system/kubernetes/workloads/test_servers.py",
+)
+"""These run after the others, one test at a time."""
 
 
 class Reason(Enum):

@@ -1,6 +1,5 @@
 """The recorded durations of the system tests' modules, which are committed as `tests/system/durations.tsv`."""
 
-import csv
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from pathlib import Path
@@ -71,4 +70,6 @@ def read_results(durations_file: Path) -> dict[str, Result]:
 
 
 def _read_rows(file: Path) -> list[dict[str, str]]:
-    return list(csv.DictReader(file.read_text().splitlines(), delimiter="\t", quoting=csv.QUOTE_NONE))
+    """Some tests' names exceed the size that the `csv` module allows for a field."""
+    header, *rows = (line.split("\t") for line in file.read_text().splitlines())
+    return [dict(zip(header, row, strict=False)) for row in rows]
