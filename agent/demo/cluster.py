@@ -359,6 +359,9 @@ async def run_demo(once: bool, http_port: int) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
+    # The demo's processes have their own sessions, so they would outlive a closed terminal. `nohup` ignores the signal.
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        loop.add_signal_handler(signal.SIGHUP, stop.set)
     tasks = Tasks()
     tour_task, stop_task = tasks.start(demo.run(once)), tasks.start(stop.wait())
     try:

@@ -21,8 +21,9 @@ def run(command: list[str]) -> int:
     """Run the command, then kill and report what it left running. Returns an exit code."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    signal.signal(signal.SIGINT, lambda *_: None)  # The command gets Ctrl-C, too, and cleans up.
     child = subprocess.Popen(command)
+    for number in (signal.SIGINT, signal.SIGHUP):  # The terminal sends these to the command, too.
+        signal.signal(number, lambda *_: None)
     signal.signal(signal.SIGTERM, lambda *_: os.kill(child.pid, signal.SIGTERM))
     code = _reap_until_exit(child.pid)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)

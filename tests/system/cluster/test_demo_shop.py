@@ -2,10 +2,12 @@
 
 import contextlib
 import json
+import signal
 import subprocess
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from agent.demo.cluster import Demo
@@ -56,3 +58,13 @@ def test_after_the_tour_only_one_service_is_faulty() -> None:
             assert until(find_failing) == ["store"]
         finally:
             demo.terminate()
+
+
+def test_closing_the_terminal_ends_the_demos_processes() -> None:
+    command = ["env", "--default-signal=HUP", LICTOR, "demo"]
+    with ports_of_its_own(), subprocess.Popen(command, stdout=subprocess.DEVNULL) as demo:
+        try:
+            children = until(psutil.Process(demo.pid).children)
+        finally:
+            demo.send_signal(signal.SIGHUP)
+    assert [child for child in children if child.is_running()] == []
