@@ -27,7 +27,7 @@ def main(arguments: list[str]) -> int:
         os.environ["LICTOR_SAMPLE"] = "1"
         name, selection = "quick", ["-m", QUICK]
     # Workers get whole files: to hand out single tests takes pytest-xdist quadratic time.
-    options = compose_parallel_options(count_workers(1.5), "loadfile", ROOT / f"build/durations/{name}.tsv")
+    options = compose_parallel_options(count_workers(2), "loadfile", ROOT / f"build/durations/{name}.tsv")
     return reaper.run([*compose_pytest(is_system=False), *options, *selection, *arguments])
 
 
