@@ -53,6 +53,8 @@ class Mesh:
         self.agent = agent
         self.apps: dict[str, App] = {}
         self.envoys: dict[str, subprocess.Popen[bytes]] = {}
+        self._replaced_envoys: list[subprocess.Popen[bytes]] = []
+        """Each exits only when its successor has completed the hot restart."""
         self.admin: dict[str, int] = {}
         self._sidecar_ports: dict[str, int] = defaultdict(lambda: free_ports(1)[0])
         """The agents of all tests would assign the same ones."""
@@ -91,6 +93,8 @@ class Mesh:
         self._start_envoy(name, f"-gateway={kind}", "-register", f"-service={name}", *words)
 
     def _start_envoy(self, name: str, *words: str) -> None:
+        if name in self.envoys:
+            self._replaced_envoys.append(self.envoys[name])
         self.admin.setdefault(name, free_ports(1)[0])
         own = ("-admin-bind", f"{HOST}:{self.admin[name]}", *words)
         command, env = self.agent.command("connect", "envoy", *own, "--", "--concurrency", "1", "-l", "warn")
@@ -117,7 +121,7 @@ class Mesh:
 
     def stop(self) -> None:
         """End the Envoys and services."""
-        for process in self.envoys.values():
+        for process in (*self._replaced_envoys, *self.envoys.values()):
             if process.poll() is None:
                 process.kill()
             process.wait()
