@@ -17,10 +17,9 @@ PART_MINUTES = 28
 ALWAYS = ("tests/system/deploy/test_wheel.py", "tests/system/support/test_wheel_environment.py")
 ALONE = (
     "tests/system/kubernetes/test_gateway_conformance.py",  # Its time limits are fixed; a starved Envoy misses them.
-    "tests/system/kubernetes/workloads/test_pods.py",  # A real node keeps both cores busy.
-    "tests/system/kubernetes/workloads/test_servers.py",
+    "tests/system/kubernetes/workloads/",  # Beside other tests, a real node takes twice as long.
 )
-"""These run after the others, one test at a time."""
+"""Modules and folders that run after the others, one test at a time."""
 
 
 class Reason(Enum):
@@ -46,8 +45,8 @@ def sum_serial_seconds(modules: Iterable[str], records: Mapping[str, Record]) ->
 
 def estimate_minutes(modules: Collection[str], records: Mapping[str, Record]) -> float:
     """Return the duration of a run, which is limited by the workers, by the cores, or by its longest serial piece."""
-    alone = [records.get(module, UNRECORDED) for module in modules if module in ALONE]
-    parallel = {module: records.get(module, UNRECORDED) for module in modules if module not in ALONE}
+    alone = [records.get(module, UNRECORDED) for module in modules if module.startswith(ALONE)]
+    parallel = {module: records.get(module, UNRECORDED) for module in modules if not module.startswith(ALONE)}
     parallel_seconds = max(
         sum(record.seconds for record in parallel.values()) / WORKERS,
         sum(record.cpu for record in parallel.values()) / CORES,

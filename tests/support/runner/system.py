@@ -148,10 +148,8 @@ def run_modules(
     modules: list[str], options: argparse.Namespace, pytest_options: list[str]
 ) -> tuple[int, dict[str, Result]]:
     """Return the exit code, and the results of the batches that ran to their end."""
-    batches = (
-        ("system", count_workers(budget.WORKERS / budget.CORES), set(modules).difference(budget.ALONE)),
-        ("alone", 1, set(modules).intersection(budget.ALONE)),
-    )
+    alone = {module for module in modules if module.startswith(budget.ALONE)}
+    batches = (("system", count_workers(budget.WORKERS / budget.CORES), set(modules) - alone), ("alone", 1, alone))
     codes, results = [], {}
     for name, workers, batch in batches:
         if not batch:

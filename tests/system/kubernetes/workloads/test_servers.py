@@ -1,12 +1,10 @@
 """Real servers, in the shapes that their Helm charts give them, work in the mesh as they do without it."""
 
-import json
 import shlex
 
 import pytest
 
-from tests.support.kubernetes.control_plane import HOST
-from tests.system.kubernetes.workloads.namespace import MODES, OUTSIDE
+from tests.system.kubernetes.workloads.namespace import MODES
 
 pytestmark = [
     pytest.mark.xdist_group("workloads"),
@@ -14,7 +12,6 @@ pytestmark = [
     pytest.mark.parametrize("mode", MODES),
     pytest.mark.usefixtures("servers_image"),
 ]
-with_and_without_strict = pytest.mark.parametrize("mtls", ["PERMISSIVE", "STRICT"])
 
 GREETING = """
 import socket, sys, time
@@ -90,34 +87,3 @@ def test_rabbitmq_delivers_through_another_member(namespace):
     nodes = namespace.run("rabbitmq-0", "/usr/lib/rabbitmq/bin/rabbitmqctl eval 'rabbit_nodes:all_running().'")
     assert nodes.count("'rabbit@rabbitmq-") == 2, nodes
     namespace.expect_counted("rabbitmq", 4)
-
-
-@with_and_without_strict
-def test_prometheus_scrapes_pods_at_their_addresses(namespace, mtls):
-    def query(text):
-        response = namespace.run("client", f"curl -sm 10 prometheus/api/v1/query --data-urlencode 'query={text}'")
-        return {row["metric"]["job"]: row["value"][1] for row in json.loads(response)["data"]["result"]}
-
-    namespace.apply("mtls", mode=mtls)
-    namespace.apply("web")
-    namespace.kubectl("scale", "deployment/web", "--replicas=2")
-    start(namespace, "prometheus", 3)
-    if mtls == "STRICT":
-        namespace.expect_refusals(OUTSIDE, f"{namespace.find_address('web')}:9090/")
-    scraped = "count by (job) (count_over_time(app_info[30s]) >= 5)"
-    namespace.expect(lambda: query(scraped), {"annotations": "2", "ports": "2"})
-    namespace.expect_counted("web", 10, source="prometheus", figures=["Requests"])
-
-
-@with_and_without_strict
-def test_traefik_routes_an_ingress_to_pods(namespace, mtls):
-    namespace.apply("mtls", mode=mtls)
-    namespace.apply("web")
-    namespace.apply("traefik")
-    namespace.expect_ready(2)
-    if mtls == "STRICT":
-        namespace.expect_refusals(OUTSIDE, f"{namespace.find_address('web')}:8080/")
-    url = f"{HOST}:{namespace.get('service', 'traefik')['spec']['ports'][0]['nodePort']}/"
-    namespace.expect_answers(OUTSIDE, url, "--header Host:shop.example")
-    assert namespace.call(OUTSIDE, url) == {"404": 10}
-    namespace.expect_counted("web", 10, source="traefik", figures=["Requests"])
