@@ -5,6 +5,7 @@ The pages come from docs/ and the top of the tree, with their links rewritten. T
 """
 
 import argparse
+import importlib.util
 import json
 import re
 import shutil
@@ -30,6 +31,8 @@ _PICTURES = {"ui-overview": "overview", "ui-topology": "topology", "ui-map": "ma
 
 def build(directory: Path, pictures: Path | None = None) -> None:
     """Build the site into a directory, using the pictures from `pictures` instead of those in docs/."""
+    if importlib.util.find_spec("zensical") is None:
+        raise SystemExit("the site's builder is not installed: run ./dev env")
     with tempfile.TemporaryDirectory() as temporary:
         stage = Path(temporary)
         _collect_pages(stage / "docs", pictures)

@@ -12,13 +12,14 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support import tools
 from tests.support.process import Agent
 from tests.support.runner.budget import sum_serial_seconds
 from tests.support.runner.quick import QUICK
 from tests.support.runner.records import read_records
-from tests.support.sampling import sample_size
+from tests.support.sampling import STRIDE, sample_size
 
 SYSTEM_TESTS = tools.ROOT / "tests" / "system"
 """All tests in this folder have the marker `system`."""
@@ -37,6 +38,9 @@ settings.register_profile(
     derandomize=not EXPLORE,
 )
 settings.load_profile("patient")
+if STRIDE > 1:
+    # Hypothesis parses every module of ours for constants to try. That costs more than its sample, and has no setting.
+    providers.is_local_module_file = lambda path: False
 
 
 @pytest.fixture(scope="session", autouse=True)

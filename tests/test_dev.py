@@ -23,7 +23,7 @@ esac
 
 @pytest.fixture
 def make_env(tmp_path):
-    for name in ("dev", "pyproject.toml", "requirements-test.lock"):
+    for name in ("dev", "pyproject.toml", "requirements-test.lock", "requirements-docs.lock"):
         shutil.copy(ROOT / name, tmp_path)
     (programs := tmp_path / "bin").mkdir()
     for name in ("cat", "cksum", "cp", "dirname", "ls", "mkdir", "seq"):

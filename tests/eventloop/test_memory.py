@@ -13,6 +13,8 @@ import pytest
 
 from eventloop import memory
 
+pytestmark = pytest.mark.long  # Each test scans all of pytest's objects, several times.
+
 
 class Part:
     """Part of a reference cycle, like a failed task."""

@@ -1,4 +1,4 @@
-"""Runs the tests of `./dev test`; with `--long`, it runs in full the tests of which that has a sample."""
+"""Runs the tests of `./dev test`; with `--long`, the long tests, of which that has at most a sample."""
 
 import os
 import re
@@ -9,20 +9,21 @@ from tests.support.runner.areas import SYSTEM_TESTS, is_within, list_modules
 from tests.support.runner.commands import compose_parallel_options, compose_pytest, count_workers
 from tests.support.tools import ROOT
 
-QUICK = "smoke or not system"
+QUICK = "(smoke or not system) and not long"
 """The markers of the tests of plain `./dev test`."""
 SAMPLING_IMPORT = re.compile(r"^(from|import) (hypothesis|tests\.support\b.*\bsampling)\b", re.MULTILINE)
 
 
-def list_sampled_modules() -> list[str]:
-    modules = [module for module in list_modules(ROOT, "tests") if not is_within(module, SYSTEM_TESTS)]
-    return [module for module in modules if SAMPLING_IMPORT.search((ROOT / module).read_text())]
+def has_long_tests(module: str) -> bool:
+    text = (ROOT / module).read_text()
+    is_sampled = bool(SAMPLING_IMPORT.search(text)) and not is_within(module, SYSTEM_TESTS)
+    return is_sampled or "mark.long" in text
 
 
 def main(arguments: list[str]) -> int:
     if "--long" in arguments:
         arguments.remove("--long")
-        name, selection = "long", list_sampled_modules()
+        name, selection = "long", ["-m", "long or not system", *filter(has_long_tests, list_modules(ROOT, "tests"))]
     else:
         os.environ["LICTOR_SAMPLE"] = "1"
         name, selection = "quick", ["-m", QUICK]

@@ -131,7 +131,7 @@ def begin_to_use_namespaces(servers: list[Agent], host: Agent, client: Agent, se
     return load
 
 
-@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
+@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.long), "this"])
 def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

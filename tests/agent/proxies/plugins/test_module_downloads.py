@@ -72,6 +72,7 @@ async def test_a_certificate_is_verified(tmp_path: Path, monkeypatch: pytest.Mon
         with pytest.raises(PullError, match="certificate"):
             await pulled(f"{registry.image}:1")
         monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
+        monkeypatch.delenv("SSL_CERT_DIR", raising=False)
         assert await pulled(f"{registry.image}:1") == MODULE
     finally:
         registry.stop()
