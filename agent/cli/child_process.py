@@ -4,7 +4,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from types import FrameType
 
 TERMINATION_TIMEOUT = 5.0
@@ -40,20 +40,44 @@ def extend_environment(extra: Mapping[str, str]) -> dict[str, str]:
     return {**os.environ, **extra}
 
 
-_GUARD_SCRIPT = "trap '' TERM; read -r _; kill -TERM 0; sleep 5; kill -KILL 0"
-"""Waits until its standard input is closed, and then kills its own process group."""
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
 
 
-@contextmanager
-def guarded_group() -> Iterator[int]:
+_GUARD_SCRIPT = """
+trap '' TERM
+read -r _
+kill -TERM "$1"
+for _ in 1 2 3 4 5; do
+    sleep 1
+    kill -0 "$1" || exit
+done
+kill -KILL "$1"
+"""
+"""Waits until its standard input is closed, and then ends the process in its argument."""
+_GUARDS_OWN_GROUP = 0
+
+
+def guarded_group() -> AbstractContextManager[int]:
     """Create a process group that is killed even if this process is killed within the block.
 
     Returns the group ID for new processes. Without a shell to guard the group, it is 0: each gets its own group.
     """
+    return guard_process(_GUARDS_OWN_GROUP)
+
+
+@contextmanager
+def guard_process(process_id: int) -> Iterator[int]:
+    """End another process if this one is killed within the block. Returns the guard's ID, or 0 without a shell."""
     guard = None
     with suppress(OSError):  # Some images have no shell.
         guard = subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD_SCRIPT],
+            ["/bin/sh", "-c", _GUARD_SCRIPT, "guard", str(process_id)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -71,7 +95,7 @@ def run_with_input(words: list[str], shell: bool, extra: Mapping[str, str], data
     """Run a command with `data` on its standard input; returns its exit code.
 
     After a stop signal, the command gets a moment to finish, then its process group is terminated.
-    Raises OSError, Stopped.
+    Raises OSError, StopRequested.
     """
     process = subprocess.Popen(
         build_command(words, shell), stdin=subprocess.PIPE, env=extend_environment(extra), process_group=0

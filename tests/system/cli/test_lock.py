@@ -1,14 +1,17 @@
 """`lock`: one at a time, or as many as there are slots; a lock that is lost ends its command."""
 
 import contextlib
+import os
 import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.process import Agent, dev_agent
+from tests.support.tools import need_program
 
 
 @pytest.fixture(scope="module")
@@ -100,13 +103,32 @@ def test_a_key_that_is_not_a_lock_is_not_overwritten(agent: Agent) -> None:
     assert agent.request("GET", "/v1/kv/data/.lock?raw") == (200, b"mine")
 
 
-def test_killing_lock_ends_its_command(agent: Agent, tmp_path: Path) -> None:
-    process_id = tmp_path / "id"
-    with agent.running("lock", "killed", f"echo $$ > {process_id}; sleep 600 & wait") as one:
-        agent.until(lambda: process_id.exists() and process_id.read_text())
-        one.kill()
-        one.wait(60)
-    agent.until(lambda: not Path("/proc", process_id.read_text().strip()).exists())
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL], ids=lambda number: number.name)
+@pytest.mark.parametrize("flag", ["-pass-stdin=false", "-pass-stdin"])
+def test_killing_lock_ends_its_commands_children(agent, tmp_path, flag, number):
+    command, env = agent.command("lock", flag, tmp_path.name, "sleep 600 & echo $!; wait")
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, start_new_session=True) as holder:
+        process_id = int(holder.stdout.readline())
+        holder.send_signal(number)
+    agent.until(lambda: not psutil.pid_exists(process_id))
+
+
+def test_a_command_reads_the_terminal_and_ends_when_lock_is_killed(agent):
+    command, env = agent.command("lock", "-pass-stdin", "terminal", "read -r word; echo $word $$ $PPID; exec sleep 600")
+    # A shell keeps the session, as a user's does; else the terminal would hang up when `lock` ends.
+    session = [need_program("setsid"), "--ctty", "sh", "-c", '"$@"; read -r _', "sh", *command]
+    keyboard, terminal = os.openpty()
+    with subprocess.Popen(session, env=env, stdin=terminal, stdout=subprocess.PIPE) as shell:
+        try:
+            os.write(keyboard, b"hello\n")
+            word, child, holder = shell.stdout.readline().split()
+            assert word == b"hello"
+            agent.until(lambda: len(psutil.Process(int(holder)).children()) == 2)  # The guard starts second.
+            os.kill(int(holder), signal.SIGKILL)
+            agent.until(lambda: not psutil.pid_exists(int(child)))
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
 
 
 def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import sys
 from asyncio.subprocess import DEVNULL, Process
 
 from agent.cli.async_kv import HttpKv
-from agent.cli.child_process import build_command, extend_environment, guarded_group
+from agent.cli.child_process import build_command, extend_environment, guard_process, guarded_group, has_terminal
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
@@ -96,7 +96,9 @@ class _LockedCommand:
     async def _run_child(self) -> int:
         # A process group of its own lets the command's child processes end with it. A command that reads the terminal
         # must stay in ours, or the terminal would stop it.
-        with contextlib.nullcontext() if self._flags["pass-stdin"] else guarded_group() as group:
+        if self._flags["pass-stdin"] and has_terminal():
+            return await self._run_in_group(None)
+        with guarded_group() as group:
             return await self._run_in_group(group)
 
     async def _run_in_group(self, group: int | None) -> int:
@@ -112,7 +114,8 @@ class _LockedCommand:
         except OSError as error:
             print(f"Error starting handler: {go_text(error, 'fork/exec')}", file=sys.stderr)
             return CHILD_FAILED_EXIT_CODE if flags["child-exit-code"] else 0
-        return await self._wait_for_child(child, group)
+        with guard_process(child.pid) if group is None else contextlib.nullcontext():
+            return await self._wait_for_child(child, group)
 
     async def _wait_for_child(self, child: Process, group: int | None) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
