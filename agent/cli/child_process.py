@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from types import FrameType
 
+from eventloop.launcher import compose_command
+
 TERMINATION_TIMEOUT = 5.0
 """Seconds that a child gets to exit on its own after a stop signal."""
 
@@ -49,18 +51,8 @@ def has_terminal() -> bool:
     return True
 
 
-_GUARD_SCRIPT = """
-trap '' TERM
-read -r _
-kill -TERM "$1"
-for _ in 1 2 3 4 5; do
-    sleep 1
-    kill -0 "$1" || exit
-done
-kill -KILL "$1"
-"""
-"""Waits until its standard input is closed, and then ends the process in its argument."""
-_GUARDS_OWN_GROUP = 0
+_GUARD_SCRIPT = "trap '' TERM; read -r _; kill -TERM 0; sleep 5; kill -KILL 0"
+"""Waits until its standard input is closed, and then kills its own process group."""
 
 
 def guarded_group() -> AbstractContextManager[int]:
@@ -68,16 +60,21 @@ def guarded_group() -> AbstractContextManager[int]:
 
     Returns the group ID for new processes. Without a shell to guard the group, it is 0: each gets its own group.
     """
-    return guard_process(_GUARDS_OWN_GROUP)
+    return _run_guard(["/bin/sh", "-c", _GUARD_SCRIPT])
+
+
+def guarded_tree(process_id: int) -> AbstractContextManager[int]:
+    """Do the same for a process and its descendants that cannot have a group of their own."""
+    return _run_guard(compose_command("agent.cli.process_tree", process_id))
 
 
 @contextmanager
-def guard_process(process_id: int) -> Iterator[int]:
-    """End another process if this one is killed within the block. Returns the guard's ID, or 0 without a shell."""
+def _run_guard(command: list[str]) -> Iterator[int]:
+    """Run a command whose standard input closes only if this process dies. Returns its ID, or 0 if it cannot start."""
     guard = None
     with suppress(OSError):  # Some images have no shell.
         guard = subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD_SCRIPT, "guard", str(process_id)],
+            command,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -113,8 +114,22 @@ def test_killing_lock_ends_its_commands_children(agent, tmp_path, flag, number):
     agent.until(lambda: not psutil.pid_exists(process_id))
 
 
-def test_a_command_reads_the_terminal_and_ends_when_lock_is_killed(agent):
-    command, env = agent.command("lock", "-pass-stdin", "terminal", "read -r word; echo $word $$ $PPID; exec sleep 600")
+def test_the_lock_is_held_while_a_command_outlives_its_shell(agent):
+    job = "trap 'echo stopping; read -r _; echo ended; exit' TERM; echo started; while :; do sleep 0.1; done"
+    command, env = agent.command("lock", "-pass-stdin", "slow", f"sh -c {shlex.quote(job)}; true")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, env=env, start_new_session=True, **pipes) as holder:
+        assert holder.stdout.readline() == b"started\n"
+        holder.terminate()
+        assert holder.stdout.readline() == b"stopping\n"
+        assert holder.wait(60) == 0
+        assert holder.communicate()[0] == b"", "the job was killed before the lock was released"
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
+def test_a_command_reads_the_terminal_and_its_children_end_with_lock(agent, number):
+    job = "read -r word; (trap '' TERM; exec sleep 600) & echo $word $! $PPID; wait"
+    command, env = agent.command("lock", "-pass-stdin", f"terminal/{number.name}", job)
     # A shell keeps the session, as a user's does; else the terminal would hang up when `lock` ends.
     session = [need_program("setsid"), "--ctty", "sh", "-c", '"$@"; read -r _', "sh", *command]
     keyboard, terminal = os.openpty()
@@ -124,7 +139,7 @@ def test_a_command_reads_the_terminal_and_ends_when_lock_is_killed(agent):
             word, child, holder = shell.stdout.readline().split()
             assert word == b"hello"
             agent.until(lambda: len(psutil.Process(int(holder)).children()) == 2)  # The guard starts second.
-            os.kill(int(holder), signal.SIGKILL)
+            os.kill(int(holder), number)
             agent.until(lambda: not psutil.pid_exists(int(child)))
         finally:
             os.close(keyboard)

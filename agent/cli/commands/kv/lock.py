@@ -1,17 +1,16 @@
 """`lock`: runs a command while it holds a lock or a semaphore slot, and stops it when that is lost."""
 
 import asyncio
-import contextlib
-import os
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, Process
 
 from agent.cli.async_kv import HttpKv
-from agent.cli.child_process import build_command, extend_environment, guard_process, guarded_group, has_terminal
+from agent.cli.child_process import build_command, extend_environment, guarded_group, guarded_tree, has_terminal
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from agent.cli.process_tree import KILL_AFTER, ProcessTree
 from eventloop.tasks import race
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -20,10 +19,8 @@ from model.go.durations import SECOND
 from model.go.errors import go_text
 from model.membership import FAILURE_TIMEOUT, SESSION_LEASE
 
-KILL_AFTER = 5.0
-"""Seconds between SIGTERM and SIGKILL for a child whose lock is lost."""
 KILL_AFTER_LEASE = FAILURE_TIMEOUT - SESSION_LEASE - 1.0
-"""The same at an agent without gossip, whose session may end a second after that."""
+"""Seconds between SIGTERM and SIGKILL at an agent without gossip, whose session may end a second after that."""
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
@@ -114,10 +111,12 @@ class _LockedCommand:
         except OSError as error:
             print(f"Error starting handler: {go_text(error, 'fork/exec')}", file=sys.stderr)
             return CHILD_FAILED_EXIT_CODE if flags["child-exit-code"] else 0
-        with guard_process(child.pid) if group is None else contextlib.nullcontext():
-            return await self._wait_for_child(child, group)
+        if group is not None:
+            return await self._wait_for_child(child, ProcessTree(child.pid, group or child.pid))
+        with guarded_tree(child.pid):
+            return await self._wait_for_child(child, ProcessTree(child.pid))
 
-    async def _wait_for_child(self, child: Process, group: int | None) -> int:
+    async def _wait_for_child(self, child: Process, tree: ProcessTree) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
         await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
         if child.returncode is not None:
@@ -127,11 +126,17 @@ class _LockedCommand:
         else:
             self._print_verbose("Shutdown triggered, killing child")
         if self._api.lease:
-            await race(_terminate(child, group), self._lock.lost.wait())
+            await race(tree.terminate(), self._lock.lost.wait())
             if self._lock.lost.is_set():
-                await _kill_in_time(child, group)
+                await asyncio.sleep(KILL_AFTER_LEASE)
+                tree.send_signal(signal.SIGKILL)
         else:
-            await _terminate(child, group)
+            await tree.terminate()
+        try:
+            await asyncio.wait_for(child.wait(), KILL_AFTER)
+        except TimeoutError:  # Without /proc, as in a chroot, the tree knows no process.
+            tree.send_signal(signal.SIGKILL)
+            child.kill()
         return 1 if self._lock.lost.is_set() else 0
 
     def _report_exit(self, child: Process) -> int:
@@ -152,29 +157,3 @@ class _LockedCommand:
             self._print_verbose(f"Cleanup aborted: {error}")
         except OSError as error:
             print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
-
-
-def _send_signal(child: Process, group: int | None, number: int) -> None:
-    """Signal the child and its process group (None if it shares ours)."""
-    with contextlib.suppress(ProcessLookupError):
-        if group is None:
-            child.send_signal(number)
-        else:
-            os.killpg(group or child.pid, number)
-
-
-async def _terminate(child: Process, group: int | None) -> None:
-    """Terminate the child; kill it after a timeout."""
-    _send_signal(child, group, signal.SIGTERM)
-    try:
-        await asyncio.wait_for(child.wait(), KILL_AFTER)
-    except TimeoutError:
-        _send_signal(child, group, signal.SIGKILL)
-        await child.wait()
-
-
-async def _kill_in_time(child: Process, group: int | None) -> None:
-    """Kill what is left of a terminated child before its session can end. Its shell may have exited long before."""
-    await asyncio.sleep(KILL_AFTER_LEASE)
-    _send_signal(child, group, signal.SIGKILL)
-    await child.wait()
