@@ -26,7 +26,7 @@ def make_env(tmp_path):
     for name in ("dev", "pyproject.toml", "requirements-test.lock", "requirements-docs.lock"):
         shutil.copy(ROOT / name, tmp_path)
     (programs := tmp_path / "bin").mkdir()
-    for name in ("cat", "cksum", "cp", "dirname", "ls", "mkdir", "seq"):
+    for name in ("cat", "cksum", "cp", "dirname", "ls", "mkdir", "readlink", "seq"):
         (programs / name).symlink_to(shutil.which(name))
 
     def make_env(minors, **environment):
@@ -65,3 +65,10 @@ def test_an_old_or_mistyped_python_is_refused(make_env):
     assert done.returncode == 1 and "needs Python 3.11 or newer" in done.stderr
     done = make_env({"python3": 12}, PYTHON="pyhton3")
     assert done.returncode == 1 and "PYTHON=pyhton3 is not" in done.stderr
+
+
+def test_a_link_to_the_script_uses_the_checkouts_environment(make_env, tmp_path):
+    make_env({"python3": 12})
+    (link := tmp_path / "bin/dev").symlink_to(tmp_path / "dev")
+    done = subprocess.run([link, "env"], env={"PATH": str(link.parent)}, capture_output=True, text=True)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")

@@ -3,6 +3,7 @@
 import argparse
 import itertools
 import os
+import signal
 import sys
 import textwrap
 from collections.abc import Collection, Mapping
@@ -57,8 +58,8 @@ def dispatch(options: argparse.Namespace, arguments: list[str]) -> int:
         raise UsageError("--all and --part take no areas or paths")
     if arguments and options.budget is not None:
         raise UsageError("--budget takes no areas, paths or arguments for pytest")
-    if options.record and pytest_options:
-        raise UsageError("--record takes no arguments for pytest, as it needs whole modules")
+    if (options.record or options.plan) and pytest_options:
+        raise UsageError(f"unknown option {pytest_options[0]}: --record and --plan take no arguments for pytest")
 
     if options.count_parts:
         print(len(list_parts()))
@@ -211,6 +212,7 @@ def print_estimate(modules: Collection[str]) -> None:
 
 
 def main(arguments: list[str]) -> int:
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # `--plan | head` ends without a traceback.
     parser = build_parser()
     try:
         return dispatch(*parser.parse_known_args(arguments))
