@@ -131,6 +131,7 @@ def test_a_change_of_files_gives_what_all_documents_give(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.long
 async def test_a_change_in_kubernetes_gives_what_all_documents_give(seed: int) -> None:
     random, applied = Random(seed), dict[str, str]()
     cluster = SimulatedCluster(is_mirrored=bool(seed % 2))

@@ -21,6 +21,13 @@ MODULE = teapot_module(padding=600_000)
 MANIFEST = "/v2/team/plugin/manifests/1"
 
 
+@pytest.fixture(autouse=True)
+def _without_the_systems_authorities(monkeypatch):
+    """Loading them would take most of each test's time."""
+    monkeypatch.setenv("SSL_CERT_FILE", "/nowhere")
+    monkeypatch.setenv("SSL_CERT_DIR", "/nowhere")
+
+
 @pytest.fixture
 def registry() -> Iterator[Registry]:
     made = Registry()
@@ -72,7 +79,6 @@ async def test_a_certificate_is_verified(tmp_path: Path, monkeypatch: pytest.Mon
         with pytest.raises(PullError, match="certificate"):
             await pulled(f"{registry.image}:1")
         monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
-        monkeypatch.delenv("SSL_CERT_DIR", raising=False)
         assert await pulled(f"{registry.image}:1") == MODULE
     finally:
         registry.stop()
