@@ -4,10 +4,8 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from types import FrameType
-
-from eventloop.launcher import compose_command
 
 TERMINATION_TIMEOUT = 5.0
 """Seconds that a child gets to exit on its own after a stop signal."""
@@ -49,43 +47,6 @@ def has_terminal() -> bool:
     except OSError:
         return False
     return True
-
-
-_GUARD_SCRIPT = "trap '' TERM; read -r _; kill -TERM 0; sleep 5; kill -KILL 0"
-"""Waits until its standard input is closed, and then kills its own process group."""
-
-
-def guarded_group() -> AbstractContextManager[int]:
-    """Create a process group that is killed even if this process is killed within the block.
-
-    Returns the group ID for new processes. Without a shell to guard the group, it is 0: each gets its own group.
-    """
-    return _run_guard(["/bin/sh", "-c", _GUARD_SCRIPT])
-
-
-def guarded_tree(process_id: int) -> AbstractContextManager[int]:
-    """Do the same for a process and its descendants that cannot have a group of their own."""
-    return _run_guard(compose_command("agent.cli.process_tree", process_id))
-
-
-@contextmanager
-def _run_guard(command: list[str]) -> Iterator[int]:
-    """Run a command whose standard input closes only if this process dies. Returns its ID, or 0 if it cannot start."""
-    guard = None
-    with suppress(OSError):  # Some images have no shell.
-        guard = subprocess.Popen(
-            command,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            process_group=0,
-        )
-    try:
-        yield guard.pid if guard is not None else 0
-    finally:
-        if guard is not None:
-            guard.kill()
-            guard.communicate()
 
 
 def run_with_input(words: list[str], shell: bool, extra: Mapping[str, str], data: bytes) -> int:

@@ -107,7 +107,8 @@ def test_a_key_that_is_not_a_lock_is_not_overwritten(agent: Agent) -> None:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL], ids=lambda number: number.name)
 @pytest.mark.parametrize("flag", ["-pass-stdin=false", "-pass-stdin"])
 def test_killing_lock_ends_its_commands_children(agent, tmp_path, flag, number):
-    command, env = agent.command("lock", flag, tmp_path.name, "sleep 600 & echo $!; wait")
+    job = f"env -i {need_program('timeout')} 600 sh -c 'echo $$; exec sleep 600'; true"  # In another process group.
+    command, env = agent.command("lock", flag, tmp_path.name, job)
     with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, start_new_session=True) as holder:
         process_id = int(holder.stdout.readline())
         holder.send_signal(number)
@@ -127,8 +128,8 @@ def test_the_lock_is_held_while_a_command_outlives_its_shell(agent):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
-def test_a_command_reads_the_terminal_and_its_children_end_with_lock(agent, number):
-    job = "read -r word; (trap '' TERM; exec sleep 600) & echo $word $! $PPID; wait"
+def test_a_command_reads_the_terminal_and_its_orphans_end_with_lock(agent, number):
+    job = "read -r word; (trap '' TERM; sleep 600 & echo $word $! $PPID); sleep 600"
     command, env = agent.command("lock", "-pass-stdin", f"terminal/{number.name}", job)
     # A shell keeps the session, as a user's does; else the terminal would hang up when `lock` ends.
     session = [need_program("setsid"), "--ctty", "sh", "-c", '"$@"; read -r _', "sh", *command]
@@ -138,12 +139,25 @@ def test_a_command_reads_the_terminal_and_its_children_end_with_lock(agent, numb
             os.write(keyboard, b"hello\n")
             word, child, holder = shell.stdout.readline().split()
             assert word == b"hello"
-            agent.until(lambda: len(psutil.Process(int(holder)).children()) == 2)  # The guard starts second.
             os.kill(int(holder), number)
             agent.until(lambda: not psutil.pid_exists(int(child)))
         finally:
             os.close(keyboard)
             os.close(terminal)
+
+
+def test_a_command_is_suspended_and_continued_with_lock(agent):
+    command, env = agent.command("lock", "suspended", "echo $$; exec sleep 600")
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, process_group=0) as holder:
+        try:
+            both = [psutil.Process(holder.pid), psutil.Process(int(holder.stdout.readline()))]
+            for _ in range(2):
+                holder.send_signal(signal.SIGTSTP)
+                agent.until(lambda: {process.status() for process in both} == {psutil.STATUS_STOPPED})
+                holder.send_signal(signal.SIGCONT)
+                agent.until(lambda: {process.status() for process in both} == {psutil.STATUS_SLEEPING})
+        finally:
+            holder.kill()
 
 
 def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:

@@ -4,13 +4,14 @@ import asyncio
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, Process
+from types import FrameType
 
 from agent.cli.async_kv import HttpKv
-from agent.cli.child_process import build_command, extend_environment, guarded_group, guarded_tree, has_terminal
+from agent.cli.child_process import build_command, extend_environment, has_terminal
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
-from agent.cli.process_tree import KILL_AFTER, ProcessTree
+from agent.cli.process_tree import KILL_AFTER, ProcessTree, guarded_tree
 from eventloop.tasks import race
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -82,7 +83,8 @@ class _LockedCommand:
         if not await race(self._lock.acquire(limit), self._wait_for_stop()):
             return fail("Shutdown triggered or timeout during lock acquisition")
         try:
-            return await self._run_child()
+            with guarded_tree() as tree:
+                return await self._run_child(tree)
         finally:
             await self._release_lock()
 
@@ -90,36 +92,32 @@ class _LockedCommand:
         await self._stop.wait()
         return False
 
-    async def _run_child(self) -> int:
-        # A process group of its own lets the command's child processes end with it. A command that reads the terminal
-        # must stay in ours, or the terminal would stop it.
-        if self._flags["pass-stdin"] and has_terminal():
-            return await self._run_in_group(None)
-        with guarded_group() as group:
-            return await self._run_in_group(group)
-
-    async def _run_in_group(self, group: int | None) -> int:
+    async def _run_child(self, tree: ProcessTree) -> int:
         flags = self._flags
+        # A command that reads the terminal must stay in our process group, or the terminal would stop it.
+        shares_group = flags["pass-stdin"] and has_terminal()
+        if not shares_group:
+            _forward_suspension(tree)
         self._print_verbose("Starting handler")
         try:
             child = await asyncio.create_subprocess_exec(
                 *build_command(self._words, flags["shell"]),
                 stdin=None if flags["pass-stdin"] else DEVNULL,
-                env=extend_environment({"CONSUL_LOCK_HELD": "true"}),
-                process_group=group,
+                env=extend_environment({"CONSUL_LOCK_HELD": "true", tree.variable: "true"}),
+                process_group=None if shares_group else tree.group,
             )
         except OSError as error:
             print(f"Error starting handler: {go_text(error, 'fork/exec')}", file=sys.stderr)
             return CHILD_FAILED_EXIT_CODE if flags["child-exit-code"] else 0
-        if group is not None:
-            return await self._wait_for_child(child, ProcessTree(child.pid, group or child.pid))
-        with guarded_tree(child.pid):
-            return await self._wait_for_child(child, ProcessTree(child.pid))
+        tree.add(child.pid)
+        return await self._wait_for_child(child, tree)
 
     async def _wait_for_child(self, child: Process, tree: ProcessTree) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
         await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
         if child.returncode is not None:
+            if self._stop.is_set():  # Ctrl-C has reached the command first, but not its background jobs.
+                await tree.terminate()
             return self._report_exit(child)
         if self._lock.lost.is_set():
             print("Lock lost, killing child", file=sys.stderr)
@@ -157,3 +155,17 @@ class _LockedCommand:
             self._print_verbose(f"Cleanup aborted: {error}")
         except OSError as error:
             print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
+
+
+def _forward_suspension(tree: ProcessTree) -> None:
+    """Let Ctrl-Z suspend the command, too: nobody renews the session meanwhile."""
+
+    def suspend(number: int, frame: FrameType | None) -> None:
+        tree.send_signal(signal.SIGTSTP)
+        signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTSTP)  # Returns when this process is continued.
+        signal.signal(signal.SIGTSTP, suspend)
+        tree.send_signal(signal.SIGCONT)
+
+    if signal.getsignal(signal.SIGTSTP) != signal.SIG_IGN:
+        signal.signal(signal.SIGTSTP, suspend)
