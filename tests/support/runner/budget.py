@@ -87,18 +87,25 @@ def fill_budget(ranked: Iterable[str], records: Mapping[str, Record], minutes: f
 
 
 def divide(modules: Iterable[str], records: Mapping[str, Record], minutes: float = PART_MINUTES) -> list[list[str]]:
-    """Return as few parts of similar length as the limit allows. A group stays together, as it shares fixtures.
+    """Return as few parts of similar length as the limit allows.
 
-    Raises ValueError if one group exceeds the limit.
+    A group stays together, as it shares fixtures, unless it is longer than a part.
+    Raises ValueError if one module exceeds the limit.
     """
     groups: defaultdict[str, list[str]] = defaultdict(list)
     for module in modules:
         groups[records.get(module, UNRECORDED).group or module].append(module)
-    longest_first = sorted(groups.values(), key=lambda group: -estimate_minutes(group, records))
-    for count in range(1, len(groups) + 1):
+    pieces: list[list[str]] = []
+    for group in groups.values():
+        if estimate_minutes(group, records) <= minutes:
+            pieces.append(group)
+        else:
+            pieces.extend([module] for module in group)
+    longest_first = sorted(pieces, key=lambda piece: -estimate_minutes(piece, records))
+    for count in range(1, len(pieces) + 1):
         parts: list[list[str]] = [[] for _ in range(count)]
-        for group in longest_first:
-            min(parts, key=lambda part: estimate_minutes([*part, *group], records)).extend(group)
+        for piece in longest_first:
+            min(parts, key=lambda part: estimate_minutes([*part, *piece], records)).extend(piece)
         if all(estimate_minutes(part, records) <= minutes for part in parts):
             return [sorted(part) for part in parts]
     raise ValueError(f"{', '.join(longest_first[0])}: longer than a part of {minutes} minutes; split these tests")

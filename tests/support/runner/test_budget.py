@@ -80,8 +80,13 @@ def test_parts_have_every_module_once_and_keep_groups_together():
     assert len(parts) == 3 and max(budget.estimate_minutes(part, records) for part in parts) <= 10
     assert sorted(module for part in parts for module in part) == sorted(records)
     assert all(("a" in part) == ("b" in part) for part in parts)
-    with pytest.raises(ValueError, match="a, b: longer than a part"):
-        budget.divide(records, records, 1.5)
+
+
+def test_a_group_that_is_longer_than_a_part_is_divided():
+    records = dict.fromkeys("ab", Record(60, 0, 60, "shared"))
+    assert budget.divide(records, records, 1.5) == [["a"], ["b"]]
+    with pytest.raises(ValueError, match="a: longer than a part"):
+        budget.divide(records, records, 0.5)
 
 
 @pytest.mark.parametrize(
