@@ -131,6 +131,7 @@ async def test_a_failing_store_costs_the_healthy_one_no_history(
     async with asyncio.timeout(60):
         for _ in range(2):  # It gives up after three failures, and obtains the lock again.
             await daemon._lead(make_lock())
+        await asyncio.gather(*(job.task for job in daemon._jobs.values()))  # The disk may be slower than six failures.
     assert old.exists() and not older.exists() and len(os.listdir(tmp_path)) == 2
     assert {call.args[0] for call in daemon._registration.report.call_args_list} == {"critical"}
 
