@@ -93,7 +93,12 @@ async def raw_server(
     talk: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
 ) -> AsyncIterator[str]:
     """Run a TCP server that handles connections with `talk`; yield its address."""
-    server = await asyncio.start_server(talk, "127.0.0.1", 0)
+
+    async def serve(reader, writer):
+        with contextlib.closing(writer):  # Since Python 3.12, a closing server waits for its connections.
+            await talk(reader, writer)
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
     async with server:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
