@@ -10,7 +10,7 @@ import contextlib
 import json
 import logging
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple, Protocol
 
 from eventloop.tasks import Tasks
@@ -90,6 +90,10 @@ class _SessionLock:
         self._renewals: asyncio.Task[None]
         self.lost = asyncio.Event()
         """Set when the lock is lost while it was held."""
+        self.expires_at = 0.0
+        """The event loop's time at which the lock counts as lost, unless its session is renewed before."""
+        self.on_renewal: Callable[[], None] = lambda: None
+        """Called when a renewal has moved `expires_at`."""
 
     async def _start_session(self) -> None:
         if self._session:
@@ -98,7 +102,7 @@ class _SessionLock:
         renewed_at = loop.time()
         self._session = await self._api.create_session(self._name, self._ttl)
         self.lost = asyncio.Event()
-        self._renewals = self._tasks.run("renewing a session", self._keep_alive(self._session, renewed_at))
+        self._start_renewals(renewed_at)
 
     async def _start_lease(self) -> None:
         """Change to a lease once the lock is acquired, if sessions have one. Only a renewal starts it."""
@@ -111,28 +115,34 @@ class _SessionLock:
                 raise LockError("the session has ended")
         self._renewals.cancel()
         self.lost.clear()
-        self._tasks.run("renewing a lease", self._keep_alive(self._session, renewed_at, self._api.lease))
+        self._start_renewals(renewed_at, self._api.lease)
+
+    def _start_renewals(self, renewed_at: float, lease: float = math.inf) -> None:
+        ttl = min(parse_duration(self._ttl) / SECOND, lease)
+        self.expires_at = renewed_at + ttl
+        self._renewals = self._tasks.run("renewing a session", self._keep_alive(self._session, ttl, lease))
 
     def _start_watching(self, ownership: AsyncIterator[bool]) -> None:
         self._tasks.run("watching a lock", self._watch_ownership(ownership))
 
-    async def _keep_alive(self, session: str, renewed_at: float, lease: float = math.inf) -> None:
+    async def _keep_alive(self, session: str, ttl: float, lease: float) -> None:
         """Keep renewing the session.
 
         If there is no response for a whole TTL or lease, the lock counts as lost, as others may soon acquire it.
         """
-        loop, ttl = asyncio.get_running_loop(), min(parse_duration(self._ttl) / SECOND, lease)
+        loop = asyncio.get_running_loop()
         pause = interval = min(self._timing.renew, lease / RENEWALS_PER_LEASE)
         with contextlib.suppress(TimeoutError):
             while True:
-                async with asyncio.timeout_at(renewed_at + ttl):
+                async with asyncio.timeout_at(self.expires_at):
                     await asyncio.sleep(pause)
                     started = loop.time()
                     try:
                         async with asyncio.timeout(min(ttl, lease / ATTEMPTS_PER_LEASE)):
                             if not await self._api.renew_session(session):
                                 break
-                        renewed_at, pause = started, interval
+                        self.expires_at, pause = started + ttl, interval
+                        self.on_renewal()
                     except TimeoutError:
                         pause = 0.0
                     except (OSError, LockError) as error:

@@ -1,14 +1,10 @@
-"""Runs commands for `watch`, which passes them JSON, and `lock`, which ends them when it loses the lock."""
+"""Helpers for commands that run until a signal stops them, or that start a user's command."""
 
 import os
 import signal
-import subprocess
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import FrameType
-
-TERMINATION_TIMEOUT = 5.0
-"""Seconds that a child gets to exit on its own after a stop signal."""
 
 
 class StopRequested(BaseException):
@@ -47,23 +43,3 @@ def has_terminal() -> bool:
     except OSError:
         return False
     return True
-
-
-def run_with_input(words: list[str], shell: bool, extra: Mapping[str, str], data: bytes) -> int:
-    """Run a command with `data` on its standard input; returns its exit code.
-
-    After a stop signal, the command gets a moment to finish, then its process group is terminated.
-    Raises OSError, StopRequested.
-    """
-    process = subprocess.Popen(
-        build_command(words, shell), stdin=subprocess.PIPE, env=extend_environment(extra), process_group=0
-    )
-    try:
-        process.communicate(data)
-    except StopRequested:
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(TERMINATION_TIMEOUT)
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGTERM)
-        raise
-    return process.returncode

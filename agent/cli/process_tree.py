@@ -1,31 +1,16 @@
-"""Finds and ends all processes of a command, which may outlive the shell that started them.
+"""Finds and ends all processes of a command, which may outlive the shell that started them."""
 
-A guard does that if this process dies first. The guard is a shell, which then runs this module as a program.
-"""
-
-import asyncio
+import math
 import os
 import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import time
+from contextlib import suppress
 
 import psutil
-
-from eventloop.launcher import compose_command
 
 KILL_AFTER = 5.0
 """Seconds between SIGTERM and SIGKILL."""
 _POLL_INTERVAL = 0.1
-_GUARD_SCRIPT = f"""
-trap '' HUP TERM TSTP
-read -r child
-read -r _
-"$@" $child || {{ kill -TERM 0 $child; sleep {KILL_AFTER:.0f}; }}
-kill -KILL 0
-"""
-"""Reads the command's process ID, waits until its standard input is closed, and then runs its arguments."""
 
 
 class ProcessTree:
@@ -35,49 +20,72 @@ class ProcessTree:
     clears the environment. So a process is a member by its group, by its parent, or by an environment variable.
     """
 
-    def __init__(self, variable: str, group: int, guard: subprocess.Popen[bytes] | None = None) -> None:
-        self.variable = variable
-        """The name of the environment variable that the command must get."""
-        self.group = group
-        """The guard's process group, which the command should join; 0 without a guard."""
-        self._guard = guard
+    def __init__(self, variable: str = "") -> None:
+        self.variable = variable or f"LICTOR_COMMAND_{os.urandom(8).hex()}"
+        """The name of the environment variable that the command must get. It is unique, as commands can be nested."""
+        self.group = 0
+        """A process group that was made for the command, if there is one."""
+        self.watchdog = 0
+        """The ID of a process in that group which is not a part of the command."""
+        self._hidden_root = 0
+        """The first process if /proc does not show it, as in a chroot. Nobody can tell then when all have exited."""
         self._members: list[psutil.Process] = []
+        self._kill_at = math.inf
 
-    def add(self, process_id: int) -> None:
+    def set_root(self, process_id: int) -> None:
         """Name the command's first process."""
-        with suppress(psutil.Error, OSError):
-            self._members.append(psutil.Process(process_id))
-        if self._guard is not None and self._guard.stdin is not None:
-            with suppress(BrokenPipeError):
-                self._guard.stdin.write(b"%d\n" % process_id)
-
-    async def terminate(self) -> None:
-        """Send SIGTERM, wait until all processes have exited, and kill them if that takes too long."""
-        self.send_signal(signal.SIGTERM)
         try:
-            async with asyncio.timeout(KILL_AFTER):
-                while self._members:
-                    await asyncio.sleep(_POLL_INTERVAL)
-                    self._update_members()
-        except TimeoutError:
-            self.send_signal(signal.SIGKILL)
+            self._members.append(psutil.Process(process_id))
+        except (psutil.Error, OSError):
+            with suppress(OSError):
+                os.kill(process_id, 0)  # Fails if the process has only exited.
+                self._hidden_root = process_id
+
+    def limit_grace_period(self, kill_at: float) -> None:
+        """Let `terminate` wait no longer than until a time of `time.monotonic`. Another thread may call this."""
+        self._kill_at = kill_at
+
+    def terminate(self) -> None:
+        """Send SIGTERM, block until all processes have exited, and kill them if that takes too long."""
+        deadline = time.monotonic() + KILL_AFTER
+        self.send_signal(signal.SIGTERM)
+        self.send_signal(signal.SIGCONT)  # A suspended process cannot handle SIGTERM.
+        while self._members or self._hidden_root:
+            if time.monotonic() >= min(deadline, self._kill_at):
+                self.send_signal(signal.SIGKILL)
+                return
+            time.sleep(_POLL_INTERVAL)
+            self._update_members()
 
     def send_signal(self, number: int) -> None:
         """Signal each process once. Shells are first, so that none goes on to its next command."""
         self._update_members()
-        would_kill_itself = number == signal.SIGKILL and self.group == os.getpgrp()  # The guard does that last.
-        if self.group and not would_kill_itself:
-            with suppress(ProcessLookupError):
+        kills_caller = number == signal.SIGKILL and self.group == os.getpgrp()
+        if kills_caller:  # So the group has to be last.
+            self._signal_members(number)
+            self._signal_group(number)
+        else:
+            self._signal_group(number)
+            self._signal_members(number, except_group=self.group)
+
+    def _signal_group(self, number: int) -> None:
+        if self.group:
+            with suppress(OSError):
                 os.killpg(self.group, number)
-        for process in self._members:
-            with suppress(psutil.Error, OSError):
-                if os.getpgid(process.pid) != self.group:
-                    process.send_signal(number)
+
+    def _signal_members(self, number: int, except_group: int = 0) -> None:
+        process_ids = [process.pid for process in self._members]
+        if self._hidden_root:
+            process_ids.append(self._hidden_root)
+        for process_id in process_ids:
+            with suppress(OSError):
+                if not except_group or os.getpgid(process_id) != except_group:
+                    os.kill(process_id, number)
 
     def _update_members(self) -> None:
         members = {process.pid: process for process in self._members if _is_running(process)}
         for process in _list_session():
-            if process.pid in (os.getpid(), self.group):
+            if process.pid in (os.getpid(), self.watchdog):
                 continue
             with suppress(psutil.Error, OSError):
                 is_in_group = self.group != 0 and os.getpgid(process.pid) == self.group
@@ -105,36 +113,3 @@ def _is_running(process: psutil.Process) -> bool:
         return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
     except psutil.Error:
         return False
-
-
-@contextmanager
-def guarded_tree() -> Iterator[ProcessTree]:
-    """Return an empty tree, whose processes end if the block raises an exception, or this process dies within it."""
-    variable = f"LICTOR_COMMAND_{os.urandom(8).hex()}"  # A unique name, because commands can be nested.
-    guard = None
-    with suppress(OSError):  # Some images have no shell.
-        guard = subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD_SCRIPT, "guard", *compose_command("agent.cli.process_tree", variable)],
-            bufsize=0,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            process_group=0,
-        )
-    if guard is None:
-        yield ProcessTree(variable, 0)
-        return
-    with guard:
-        yield ProcessTree(variable, guard.pid, guard)
-        guard.kill()
-
-
-def _end_abandoned_command(variable: str, process_id: str = "") -> None:
-    tree = ProcessTree(variable, os.getpgrp())
-    if process_id:
-        tree.add(int(process_id))
-    asyncio.run(tree.terminate())
-
-
-if __name__ == "__main__":
-    _end_abandoned_command(*sys.argv[1:])

@@ -3,55 +3,83 @@
 import os
 import signal
 import subprocess
+import time
 from contextlib import ExitStack
+from subprocess import PIPE
 
+import psutil
 import pytest
 
-from agent.cli.process_tree import guarded_tree
+from agent.cli.process_tree import ProcessTree
+from agent.cli.watchdog import Watchdog
 
 
 @pytest.fixture
 def start():
-    def start(**options):
-        process = stack.enter_context(subprocess.Popen(["sleep", "600"], **options))
+    def start(script=":", **options):
+        command = ["sh", "-c", f"{script}; echo; read -r _"]
+        process = stack.enter_context(subprocess.Popen(command, stdin=PIPE, stdout=PIPE, **options))
         stack.callback(process.kill)
+        process.stdout.readline()
         return process
 
     with ExitStack() as stack:
         yield start
 
 
-async def test_members_end_but_daemons_and_unrelated_processes_do_not(start):
-    with guarded_tree() as tree:
-        marked = {**os.environ, tree.variable: "true"}
-        members = [start(start_new_session=True), start(process_group=tree.group), start(env=marked)]
-        others = [start(), start(env=marked, start_new_session=True)]
-        tree.add(members[0].pid)
-        await tree.terminate()
+def test_members_end_but_daemons_and_unrelated_processes_do_not(start):
+    tree = ProcessTree()
+    marked = {**os.environ, tree.variable: "true"}
+    members = [start(start_new_session=True), start(process_group=0), start(env=marked)]
+    others = [start(), start(env=marked, start_new_session=True)]
+    tree.set_root(members[0].pid)
+    tree.group = members[1].pid
+    tree.terminate()
     assert [process.poll() for process in members] == [-signal.SIGTERM] * 3
     assert [process.poll() for process in others] == [None, None]
 
 
-def test_only_an_exception_makes_the_guard_end_the_command(start):
+def test_a_suspended_process_can_clean_up(start):
+    tree, command = ProcessTree(), start("trap 'exit 7' TERM")
+    tree.set_root(command.pid)
+    command.send_signal(signal.SIGSTOP)
+    tree.terminate()
+    assert command.poll() == 7
+
+
+@pytest.mark.skipif(not psutil.LINUX, reason="only Linux lists processes in /proc")
+def test_the_root_and_the_group_end_without_proc(start, monkeypatch, tmp_path):
+    tree, root, other = ProcessTree(), start("trap '' TERM"), start("trap '' TERM", process_group=0)
+    with monkeypatch.context() as patch:
+        patch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
+        tree.set_root(root.pid)
+        tree.group = other.pid
+        tree.limit_grace_period(time.monotonic())
+        tree.terminate()
+    assert root.wait(60) == other.wait(60) == -signal.SIGKILL
+
+
+def test_only_an_exception_makes_the_watchdog_end_the_command(start):
     command = start()
-    with guarded_tree() as tree:
-        tree.add(command.pid)
+    with Watchdog(ProcessTree()) as watchdog:
+        watchdog.set_root(command.pid)
     assert command.poll() is None
-    with pytest.raises(BrokenPipeError), guarded_tree() as tree:
-        tree.add(command.pid)
+    with pytest.raises(BrokenPipeError), Watchdog(ProcessTree()) as watchdog:
+        watchdog.set_root(command.pid)
         raise BrokenPipeError
     assert command.poll() == -signal.SIGTERM
 
 
-async def test_a_command_runs_and_ends_without_a_shell_to_guard_it(start, monkeypatch):
-    def no_shell(*_, **__):
-        raise FileNotFoundError(2, "No such file or directory", "/bin/sh")
-
-    monkeypatch.setattr(subprocess, "Popen", no_shell)
-    with guarded_tree() as tree:
-        monkeypatch.undo()
-        command = start(process_group=tree.group)
-        tree.add(command.pid)
-        assert os.getpgid(command.pid) == command.pid
-        await tree.terminate()
-    assert command.poll() == -signal.SIGTERM
+def test_the_watchdog_outlives_signals_for_its_group_and_acts_at_the_deadline(start):
+    tree = ProcessTree()
+    with Watchdog(tree) as watchdog:
+        for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGTSTP, signal.SIGUSR1):
+            os.killpg(tree.group, number)
+        root, other = start("trap '' TERM"), start("trap '' TERM", process_group=tree.group)
+        watchdog.set_root(root.pid)
+        assert not watchdog.has_expired
+        now = time.monotonic()
+        watchdog.set_deadlines(now, now)
+        assert root.wait(60) == other.wait(60) == -signal.SIGKILL
+        watchdog.set_deadlines(now + 600, now + 600)
+        assert watchdog.has_expired, "a late renewal does not bring the command back"

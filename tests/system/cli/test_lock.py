@@ -160,9 +160,35 @@ def test_a_command_is_suspended_and_continued_with_lock(agent):
             holder.kill()
 
 
+def test_the_command_of_a_suspended_lock_ends_while_the_lock_is_still_held(agent):
+    """All cases run at once, as each takes a session's TTL."""
+    cases = {
+        "running": (signal.SIGCONT, ":"),
+        "ctrl-z": (signal.SIGTSTP, ":"),
+        "ignores-signals": (signal.SIGTSTP, "trap '' TSTP TERM"),
+        "sigstop": (signal.SIGSTOP, ":"),
+    }
+    holders, jobs = {}, {}
+    with contextlib.ExitStack() as stack:
+        for name, (number, script) in cases.items():
+            command, env = agent.command("lock", f"expiring/{name}", f"{script}; echo $$; exec sleep 600")
+            pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+            holders[name] = holder = stack.enter_context(subprocess.Popen(command, env=env, process_group=0, **pipes))
+            stack.callback(holder.kill)
+            jobs[name] = psutil.Process(int(holder.stdout.readline()))
+            holder.send_signal(number)
+        for name in ("ctrl-z", "sigstop", "ignores-signals"):
+            agent.until(lambda job=jobs[name]: job.status() == psutil.STATUS_ZOMBIE)
+            assert held(agent, f"expiring/{name}")
+            holders[name].send_signal(signal.SIGCONT)
+            assert holders[name].wait(60) == 1
+            assert holders[name].stderr.read() == b"Lock lost, killing child\n"
+        assert jobs["running"].status() == psutil.STATUS_SLEEPING, "each renewal moves the deadline"
+
+
 def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:
     process_id = tmp_path / "id"
-    handler = f"sleep 600 & echo $! > {process_id}; wait"
+    handler = f"{need_program('timeout')} 600 sleep 600 & echo $! > {process_id}; wait"
     with agent.running("watch", "-type=services", handler) as one:
         agent.until(lambda: process_id.exists() and process_id.read_text())
         one.send_signal(signal.SIGTERM)

@@ -115,7 +115,12 @@ MUTANTS = {
         "lock delay", KvTable.require_not_freed, "if judged_at and", "if False and", "locks"
     ),
     "holder-never-gives-up": Mutant(
-        "one holder", _SessionLock._keep_alive, "renewed_at + ttl", "None", "holders", "cut_client"
+        "one holder",
+        _SessionLock._keep_alive,
+        "timeout_at(self.expires_at)",
+        "timeout_at(None)",
+        "holders",
+        "cut_client",
     ),
     # The age of responses
     "no-read-barrier": Mutant("age", Reader.run, "route is AFTER_BARRIER", "False", "keys", "wake_alone"),

@@ -4,14 +4,18 @@
 """
 
 import json
+import signal
+import subprocess
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
-from agent.cli.child_process import StopRequested, handle_stop_signals, run_with_input
+from agent.cli.child_process import StopRequested, build_command, extend_environment, handle_stop_signals
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from agent.cli.process_tree import ProcessTree
 from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
 from eventloop.backoff import Backoff, quadratic
 from http_client.api.blocking import ApiClient
@@ -22,9 +26,8 @@ RETRY_INTERVAL = 5.0
 MAX_RETRY_INTERVAL = 180.0
 POLL_INTERVAL = 1.0
 """Seconds between requests whose responses have no index for blocking queries."""
-
-
-# The loop
+FINISH_TIMEOUT = 5.0
+"""Seconds that a handler gets to exit on its own after a stop signal."""
 
 
 def _send_query(api: ApiClient, query: WatchQuery, index: int) -> tuple[Any, int]:
@@ -77,8 +80,29 @@ def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
         last = result
         data = json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
         try:
-            code = run_with_input(flags.arguments, flags["shell"], {"CONSUL_INDEX": str(reply_index)}, data)
+            code = _run_handler(build_command(flags.arguments, flags["shell"]), reply_index, data)
         except OSError as error:
             return fail(f"Error executing handler: {go_text(error, 'fork/exec')}")
         if code:
             return fail(f"Error executing handler: exit status {code}")
+
+
+def _run_handler(command: list[str], index: int, data: bytes) -> int:
+    """Run a command with `data` on its standard input; returns its exit code. Raises OSError, StopRequested."""
+    tree = ProcessTree()
+    environment = extend_environment({"CONSUL_INDEX": str(index), tree.variable: "true"})
+    process = subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, process_group=0)
+    try:
+        tree.group = process.pid
+        tree.set_root(process.pid)
+        process.communicate(data)
+    except StopRequested:
+        # Each further signal skips one wait.
+        with suppress(subprocess.TimeoutExpired, StopRequested):
+            process.wait(FINISH_TIMEOUT)
+        try:
+            tree.terminate()
+        except StopRequested:
+            tree.send_signal(signal.SIGKILL)
+        raise
+    return process.returncode

@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import sys
+import time
 from asyncio.subprocess import DEVNULL, Process
 from types import FrameType
 
@@ -11,8 +12,10 @@ from agent.cli.child_process import build_command, extend_environment, has_termi
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
-from agent.cli.process_tree import KILL_AFTER, ProcessTree, guarded_tree
-from eventloop.tasks import race
+from agent.cli.process_tree import KILL_AFTER, ProcessTree
+from agent.cli.watchdog import Watchdog
+from eventloop.tasks import Tasks, race
+from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from kv.client import Lock, LockError, Semaphore
@@ -22,6 +25,8 @@ from model.membership import FAILURE_TIMEOUT, SESSION_LEASE
 
 KILL_AFTER_LEASE = FAILURE_TIMEOUT - SESSION_LEASE - 1.0
 """Seconds between SIGTERM and SIGKILL at an agent without gossip, whose session may end a second after that."""
+WATCHDOG_DELAY = 0.5
+"""Seconds that the watchdog leaves this process to react to an expired session, so that SIGTERM is sent only once."""
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
@@ -68,6 +73,9 @@ class _LockedCommand:
         else:
             self._lock = Semaphore(api, prefix, flags["n"], name=name)
         self._stop = asyncio.Event()
+        self._tree = ProcessTree()
+        self._watchdog: Watchdog
+        self._is_terminating = False
 
     def _print_verbose(self, text: str) -> None:
         if self._flags["verbose"]:
@@ -83,8 +91,10 @@ class _LockedCommand:
         if not await race(self._lock.acquire(limit), self._wait_for_stop()):
             return fail("Shutdown triggered or timeout during lock acquisition")
         try:
-            with guarded_tree() as tree:
-                return await self._run_child(tree)
+            with Watchdog(self._tree) as self._watchdog:
+                self._set_deadlines()
+                self._lock.on_renewal = self._set_deadlines
+                return await self._run_child()
         finally:
             await self._release_lock()
 
@@ -92,13 +102,30 @@ class _LockedCommand:
         await self._stop.wait()
         return False
 
-    async def _run_child(self, tree: ProcessTree) -> int:
-        flags = self._flags
+    @property
+    def _grace_period(self) -> float:
+        """Seconds between SIGTERM and SIGKILL when the lock is lost."""
+        return KILL_AFTER_LEASE if self._api.lease else KILL_AFTER
+
+    @property
+    def _is_lost(self) -> bool:
+        return self._lock.lost.is_set() or self._watchdog.has_expired
+
+    def _set_deadlines(self) -> None:
+        """Tell the watchdog when the command must end, should the session not be renewed again."""
+        kill_at = self._lock.expires_at + self._grace_period
+        terminate_at = kill_at if self._is_terminating else self._lock.expires_at + WATCHDOG_DELAY
+        self._watchdog.set_deadlines(terminate_at, kill_at)
+
+    async def _run_child(self) -> int:
+        flags, tree = self._flags, self._tree
         # A command that reads the terminal must stay in our process group, or the terminal would stop it.
         shares_group = flags["pass-stdin"] and has_terminal()
         if not shares_group:
             _forward_suspension(tree)
         self._print_verbose("Starting handler")
+        if self._is_lost:
+            raise LockError("the session has ended")
         try:
             child = await asyncio.create_subprocess_exec(
                 *build_command(self._words, flags["shell"]),
@@ -109,33 +136,40 @@ class _LockedCommand:
         except OSError as error:
             print(f"Error starting handler: {go_text(error, 'fork/exec')}", file=sys.stderr)
             return CHILD_FAILED_EXIT_CODE if flags["child-exit-code"] else 0
-        tree.add(child.pid)
-        return await self._wait_for_child(child, tree)
+        tree.set_root(child.pid)
+        self._watchdog.set_root(child.pid)
+        return await self._wait_for_child(child)
 
-    async def _wait_for_child(self, child: Process, tree: ProcessTree) -> int:
+    async def _wait_for_child(self, child: Process) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
         await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
-        if child.returncode is not None:
-            if self._stop.is_set():  # Ctrl-C has reached the command first, but not its background jobs.
-                await tree.terminate()
-            return self._report_exit(child)
-        if self._lock.lost.is_set():
+        if self._is_lost:
             print("Lock lost, killing child", file=sys.stderr)
-        else:
+        elif child.returncode is None:
             self._print_verbose("Shutdown triggered, killing child")
-        if self._api.lease:
-            await race(tree.terminate(), self._lock.lost.wait())
-            if self._lock.lost.is_set():
-                await asyncio.sleep(KILL_AFTER_LEASE)
-                tree.send_signal(signal.SIGKILL)
         else:
-            await tree.terminate()
+            if self._stop.is_set():  # Ctrl-C has reached the command first, but not its background jobs.
+                await self._terminate()
+            return self._report_exit(child)
+        await self._terminate()
         try:
             await asyncio.wait_for(child.wait(), KILL_AFTER)
-        except TimeoutError:  # Without /proc, as in a chroot, the tree knows no process.
-            tree.send_signal(signal.SIGKILL)
-            child.kill()
-        return 1 if self._lock.lost.is_set() else 0
+        except TimeoutError:  # It has become another user, or hangs in the kernel.
+            print(f"Failed to kill child {child.pid}, waiting for it to exit", file=sys.stderr)
+            await child.wait()
+        return 1 if self._is_lost else 0
+
+    async def _terminate(self) -> None:
+        """End the command's processes, while the session is still being renewed."""
+        self._is_terminating = True
+        self._set_deadlines()
+        async with Tasks() as tasks:
+            tasks.start(self._limit_grace_period_after_loss())
+            await run_detached(self._tree.terminate)
+
+    async def _limit_grace_period_after_loss(self) -> None:
+        await self._lock.lost.wait()
+        self._tree.limit_grace_period(time.monotonic() + self._grace_period)
 
     def _report_exit(self, child: Process) -> int:
         code = child.returncode or 0
@@ -158,7 +192,7 @@ class _LockedCommand:
 
 
 def _forward_suspension(tree: ProcessTree) -> None:
-    """Let Ctrl-Z suspend the command, too: nobody renews the session meanwhile."""
+    """Let Ctrl-Z suspend the command, too. Nobody renews the session meanwhile, so the watchdog may end it."""
 
     def suspend(number: int, frame: FrameType | None) -> None:
         tree.send_signal(signal.SIGTSTP)

@@ -216,9 +216,11 @@ It changes one key at a time, and stops if a key is modified concurrently.
         ),
         """
 Acquires a lock below the prefix, runs the command, and releases the lock. With -n above one, the lock is a semaphore.
-If the lock is lost, or you stop lictor, the command gets SIGTERM and 5 seconds later SIGKILL; at an agent without
-gossip, a lost lock leaves it 2 seconds. So do the processes that it started, except for daemons (setsid).
-Its environment contains CONSUL_LOCK_HELD=true.
+The command's environment contains CONSUL_LOCK_HELD=true.
+
+If the lock is lost, or you stop lictor, the command and the processes that it started, except for daemons (setsid), get
+SIGTERM and 5 seconds later SIGKILL. At an agent without gossip, a lost lock leaves them 2 seconds.
+Ctrl-Z suspends lictor and the command. Continue them within 7 seconds, or the lock may be lost.
 
     $ lictor lock jobs/backup ./backup.sh
     $ lictor lock -n=3 -timeout=10s jobs/workers ./work
