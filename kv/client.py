@@ -10,7 +10,7 @@ import contextlib
 import json
 import logging
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
 from eventloop.tasks import Tasks
@@ -92,8 +92,6 @@ class _SessionLock:
         """Set when the lock is lost while it was held."""
         self.expires_at = 0.0
         """The event loop's time at which the lock counts as lost, unless its session is renewed before."""
-        self.on_renewal: Callable[[], None] = lambda: None
-        """Called when a renewal has moved `expires_at`."""
 
     async def _start_session(self) -> None:
         if self._session:
@@ -142,7 +140,6 @@ class _SessionLock:
                             if not await self._api.renew_session(session):
                                 break
                         self.expires_at, pause = started + ttl, interval
-                        self.on_renewal()
                     except TimeoutError:
                         pause = 0.0
                     except (OSError, LockError) as error:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import select
 import shlex
 import signal
 import subprocess
@@ -161,7 +162,7 @@ def test_a_command_is_suspended_and_continued_with_lock(agent):
 
 
 def test_the_command_of_a_suspended_lock_ends_while_the_lock_is_still_held(agent):
-    """All cases run at once, as each takes a session's TTL."""
+    """All cases run at once, as each waits for the watchdog."""
     cases = {
         "running": (signal.SIGCONT, ":"),
         "ctrl-z": (signal.SIGTSTP, ":"),
@@ -183,7 +184,43 @@ def test_the_command_of_a_suspended_lock_ends_while_the_lock_is_still_held(agent
             holders[name].send_signal(signal.SIGCONT)
             assert holders[name].wait(60) == 1
             assert holders[name].stderr.read() == b"Lock lost, killing child\n"
-        assert jobs["running"].status() == psutil.STATUS_SLEEPING, "each renewal moves the deadline"
+        assert jobs["running"].status() == psutil.STATUS_SLEEPING, "each heartbeat moves the deadline"
+
+
+def test_a_lost_lock_ends_the_command_while_the_output_is_blocked(agent):
+    command, env = agent.command("lock", "blocked", "trap 'echo ended; exit' TERM; echo started; sleep 600 & wait")
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"x" * 512)
+    os.set_blocking(writer, True)
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=writer) as holder:
+        try:
+            assert holder.stdout.readline() == b"started\n"
+            (watchdog,) = [c for c in psutil.Process(holder.pid).children() if "agent.cli.watchdog" in c.cmdline()]
+            watchdog.kill()  # It would end the command, too, but later.
+            agent.json("PUT", f"/v1/session/destroy/{held(agent, 'blocked')}")
+            assert select.select([holder.stdout], [], [], 60)[0]
+            assert holder.stdout.readline() == b"ended\n"
+        finally:
+            os.close(reader)
+            os.close(writer)
+
+
+def test_a_prompt_without_pass_stdin_is_reported(agent):
+    command, env = agent.command("lock", "prompt", "read -r _ </dev/tty")
+    keyboard, terminal = os.openpty()
+    session = [need_program("setsid"), "--ctty", *command]
+    with subprocess.Popen(session, env=env, stdin=terminal, stderr=subprocess.PIPE) as holder:
+        try:
+            assert select.select([holder.stderr], [], [], 60)[0]
+            assert b"needs -pass-stdin" in holder.stderr.readline()
+            holder.terminate()
+            assert holder.wait(60) == 0
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
 
 
 def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:

@@ -365,6 +365,7 @@ service:ID; with -check-ttl, the service reports with PUT /v1/agent/check/pass/s
         """
 Without a command, prints the current result once as JSON. With a command, runs it immediately and after every change,
 until it fails. The command gets the result as JSON on standard input, and the index in CONSUL_INDEX.
+If you stop lictor, a running command has 5 seconds to finish; then it gets SIGTERM, and 5 seconds later SIGKILL.
 
     $ lictor watch -type=service -service=web -passingonly=true
     $ lictor watch -type=key -key=app/config ./reload.sh

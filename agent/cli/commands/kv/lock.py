@@ -1,10 +1,14 @@
 """`lock`: runs a command while it holds a lock or a semaphore slot, and stops it when that is lost."""
 
 import asyncio
+import math
+import os
 import signal
 import sys
 import time
 from asyncio.subprocess import DEVNULL, Process
+from collections.abc import Callable
+from contextlib import suppress
 from types import FrameType
 
 from agent.cli.async_kv import HttpKv
@@ -25,8 +29,14 @@ from model.membership import FAILURE_TIMEOUT, SESSION_LEASE
 
 KILL_AFTER_LEASE = FAILURE_TIMEOUT - SESSION_LEASE - 1.0
 """Seconds between SIGTERM and SIGKILL at an agent without gossip, whose session may end a second after that."""
+STALL_TIMEOUT = 9.0
+"""Seconds for which this process may be suspended or stuck, and so unable to notice a lost lock.
+
+With `KILL_AFTER`, that is less than the 15 seconds of the lock delay.
+"""
+HEARTBEAT_INTERVAL = 0.25
 WATCHDOG_DELAY = 0.5
-"""Seconds that the watchdog leaves this process to react to an expired session, so that SIGTERM is sent only once."""
+"""Seconds that the watchdog leaves this process to act first, so that each signal is sent only once."""
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
@@ -75,7 +85,8 @@ class _LockedCommand:
         self._stop = asyncio.Event()
         self._tree = ProcessTree()
         self._watchdog: Watchdog
-        self._is_terminating = False
+        self._kill_at = math.inf
+        """When the command gets SIGKILL; set as soon as it gets SIGTERM."""
 
     def _print_verbose(self, text: str) -> None:
         if self._flags["verbose"]:
@@ -93,8 +104,9 @@ class _LockedCommand:
         try:
             with Watchdog(self._tree) as self._watchdog:
                 self._set_deadlines()
-                self._lock.on_renewal = self._set_deadlines
-                return await self._run_child()
+                async with Tasks() as tasks:
+                    tasks.start(self._send_heartbeats())
+                    return await self._run_child()
         finally:
             await self._release_lock()
 
@@ -111,11 +123,17 @@ class _LockedCommand:
     def _is_lost(self) -> bool:
         return self._lock.lost.is_set() or self._watchdog.has_expired
 
+    async def _send_heartbeats(self) -> None:
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+            self._set_deadlines()
+
     def _set_deadlines(self) -> None:
-        """Tell the watchdog when the command must end, should the session not be renewed again."""
-        kill_at = self._lock.expires_at + self._grace_period
-        terminate_at = kill_at if self._is_terminating else self._lock.expires_at + WATCHDOG_DELAY
-        self._watchdog.set_deadlines(terminate_at, kill_at)
+        """Tell the watchdog when the command must end, should this be the last heartbeat."""
+        lost_at = min(self._lock.expires_at, time.monotonic() + STALL_TIMEOUT)
+        kill_at = min(lost_at + self._grace_period, self._kill_at + WATCHDOG_DELAY)
+        is_terminating = self._kill_at != math.inf
+        self._watchdog.set_deadlines(kill_at if is_terminating else lost_at + WATCHDOG_DELAY, kill_at)
 
     async def _run_child(self) -> int:
         flags, tree = self._flags, self._tree
@@ -142,34 +160,43 @@ class _LockedCommand:
 
     async def _wait_for_child(self, child: Process) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
-        await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
+        async with Tasks() as tasks:
+            if has_terminal() and not self._flags["pass-stdin"]:
+                tasks.start(_report_wait_for_terminal(child))
+            await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
         if self._is_lost:
-            print("Lock lost, killing child", file=sys.stderr)
-        elif child.returncode is None:
-            self._print_verbose("Shutdown triggered, killing child")
-        else:
-            if self._stop.is_set():  # Ctrl-C has reached the command first, but not its background jobs.
-                await self._terminate()
+            self._kill_within(self._grace_period)
+            await self._terminate(child, lambda: print("Lock lost, killing child", file=sys.stderr))
+            return 1
+        has_exited = child.returncode is not None
+        if self._stop.is_set():  # Ctrl-C may have ended the command already, but not its background jobs.
+            await self._terminate(child, lambda: self._print_verbose("Shutdown triggered, killing child"))
+        if has_exited:
             return self._report_exit(child)
-        await self._terminate()
-        try:
-            await asyncio.wait_for(child.wait(), KILL_AFTER)
-        except TimeoutError:  # It has become another user, or hangs in the kernel.
-            print(f"Failed to kill child {child.pid}, waiting for it to exit", file=sys.stderr)
-            await child.wait()
-        return 1 if self._is_lost else 0
+        return 1 if self._lock.lost.is_set() else 0
 
-    async def _terminate(self) -> None:
+    async def _terminate(self, child: Process, announce: Callable[[], None]) -> None:
         """End the command's processes, while the session is still being renewed."""
-        self._is_terminating = True
-        self._set_deadlines()
+        self._kill_within(KILL_AFTER)
+        termination = run_detached(self._tree.terminate)
+        announce()  # Only now, because a full pipe or Ctrl-S blocks the output.
         async with Tasks() as tasks:
             tasks.start(self._limit_grace_period_after_loss())
-            await run_detached(self._tree.terminate)
+            await termination
+        try:
+            await asyncio.wait_for(child.wait(), KILL_AFTER)
+        except TimeoutError:  # The child has become another user, or hangs in the kernel.
+            print(f"Failed to kill child {child.pid}, waiting for it to exit", file=sys.stderr)
+            await child.wait()
 
     async def _limit_grace_period_after_loss(self) -> None:
         await self._lock.lost.wait()
-        self._tree.limit_grace_period(time.monotonic() + self._grace_period)
+        self._kill_within(self._grace_period)
+
+    def _kill_within(self, seconds: float) -> None:
+        self._kill_at = min(self._kill_at, time.monotonic() + seconds)
+        self._tree.limit_grace_period(self._kill_at)
+        self._set_deadlines()
 
     def _report_exit(self, child: Process) -> int:
         code = child.returncode or 0
@@ -189,6 +216,18 @@ class _LockedCommand:
             self._print_verbose(f"Cleanup aborted: {error}")
         except OSError as error:
             print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
+
+
+async def _report_wait_for_terminal(child: Process) -> None:
+    """Say so when the terminal stops a command that uses it from outside its foreground process group."""
+    if not hasattr(os, "waitid"):  # On macOS, before Python 3.13.
+        return
+    with suppress(ChildProcessError):
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+            stop = os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOHANG)  # noqa: ASYNC222 (does not block)
+            if stop is not None and stop.si_status in (signal.SIGTTIN, signal.SIGTTOU):
+                print("The command is stopped: it needs -pass-stdin to use the terminal", file=sys.stderr)
 
 
 def _forward_suspension(tree: ProcessTree) -> None:

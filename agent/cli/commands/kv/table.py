@@ -208,7 +208,7 @@ It changes one key at a time, and stops if a key is modified concurrently.
             ),
             Flag("n", "Maximum number of concurrent holders; must be the same for all users of a prefix.", "int", 1),
             Flag("name", "Name of the session. By default, it contains the command."),
-            Flag("pass-stdin", "Pass standard input to the command.", "bool", False),
+            Flag("pass-stdin", "Pass standard input to the command, and let it read the terminal.", "bool", False),
             Flag("shell", "Run the command in a shell ($SHELL or /bin/sh).", "bool", True),
             Flag("timeout", "How long to wait for the lock; 0: forever.", "duration", 0),
             Flag("try", "Deprecated alias of -timeout.", "duration", None),
@@ -216,11 +216,12 @@ It changes one key at a time, and stops if a key is modified concurrently.
         ),
         """
 Acquires a lock below the prefix, runs the command, and releases the lock. With -n above one, the lock is a semaphore.
-The command's environment contains CONSUL_LOCK_HELD=true.
+The command's environment contains CONSUL_LOCK_HELD=true. What it leaves in the background when it exits runs on
+without the lock.
 
 If the lock is lost, or you stop lictor, the command and the processes that it started, except for daemons (setsid), get
 SIGTERM and 5 seconds later SIGKILL. At an agent without gossip, a lost lock leaves them 2 seconds.
-Ctrl-Z suspends lictor and the command. Continue them within 7 seconds, or the lock may be lost.
+If lictor is suspended (Ctrl-Z) for more than 7 seconds, the lock may count as lost.
 
     $ lictor lock jobs/backup ./backup.sh
     $ lictor lock -n=3 -timeout=10s jobs/workers ./work
