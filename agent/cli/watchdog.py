@@ -38,14 +38,16 @@ class Watchdog:
         self._pipe = self._process.stdin
         os.set_blocking(self._pipe.fileno(), False)
         self._terminate_at: float | None = None
+        self._tree = tree
         tree.group = tree.watchdog = self._process.pid
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
-        if kind is None:
-            self._process.kill()
+        if kind is not None:
+            self._tree.terminate()
+        self._process.kill()
         self._pipe.close()
         self._process.wait()
 

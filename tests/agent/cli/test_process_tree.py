@@ -59,13 +59,14 @@ def test_the_root_and_the_group_end_without_proc(start, monkeypatch, tmp_path):
     assert root.wait(60) == other.wait(60) == -signal.SIGKILL
 
 
-def test_only_an_exception_makes_the_watchdog_end_the_command(start):
-    command = start()
-    with Watchdog(ProcessTree()) as watchdog:
+def test_only_an_exception_ends_the_command_even_if_the_watchdog_is_dead(start):
+    tree, command = ProcessTree(), start()
+    tree.set_root(command.pid)
+    with Watchdog(tree) as watchdog:
         watchdog.set_root(command.pid)
     assert command.poll() is None
-    with pytest.raises(BrokenPipeError), Watchdog(ProcessTree()) as watchdog:
-        watchdog.set_root(command.pid)
+    with pytest.raises(BrokenPipeError), Watchdog(tree):
+        os.kill(tree.watchdog, signal.SIGKILL)
         raise BrokenPipeError
     assert command.poll() == -signal.SIGTERM
 
