@@ -1,0 +1,1 @@
+"""Behaviour that lictor shares with Consul. With `CONSUL=path`, each test also runs against that program."""
