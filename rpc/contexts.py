@@ -122,10 +122,10 @@ def use_certificate(context: ssl.SSLContext, cert_file: str, key_file: str = "")
 
 
 def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> None:
-    """Make a context trust a file's certificates, and those of every file in a directory. Raises AuthorityError."""
+    """Make a context trust a file's certificates, or else those of every file in a directory. Raises AuthorityError."""
     if ca_file:
         _add_authority_file(context, "ca_file", Path(ca_file))
-    if ca_path:
+    elif ca_path:
         for path in _list_files(ca_path):
             _add_authority_file(context, "ca_path", path)
 

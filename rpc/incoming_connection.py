@@ -106,11 +106,13 @@ class IncomingConnection(asyncio.Protocol):
             self._transport.abort()  # Detaches this loop; the duplicated socket keeps the connection open.
             return
         if data[0] in (TLS_FOLLOWS, RAFT_TLS_FOLLOWS, TLS_RECORD) and self.tls is None:
-            if rules.accept is None:
-                log.warning("TLS connection attempted from %s, but this server has no certificate", self.client)
+            is_tls_record = data[0] == TLS_RECORD
+            context = rules.accept_from_gateways if is_tls_record else rules.accept
+            if context is None:
+                missing = "certificate" if rules.accept is None else "CA to verify its client"
+                log.warning("TLS connection attempted from %s, but this server has no %s", self.client, missing)
                 self._refuse()
                 return
-            is_tls_record = data[0] == TLS_RECORD
             inner = IncomingConnection(
                 self._security,
                 self._on_protocol,
@@ -119,7 +121,7 @@ class IncomingConnection(asyncio.Protocol):
                 uses_alpn=is_tls_record,
             )
             inner.tls = TlsProtocol(
-                rules.accept, inner, True, handshake_timeout=self._security.handshake_timeout, on_close=self.on_close
+                context, inner, True, handshake_timeout=self._security.handshake_timeout, on_close=self.on_close
             )
             self._switch_protocol(inner.tls, data if is_tls_record else data[1:])
             return

@@ -37,6 +37,8 @@ class TlsRules:
     server_name: str = ""
     authorities: frozenset[bytes] = frozenset()
     mesh_authorities: frozenset[bytes] = frozenset()
+    accept_from_gateways: ssl.SSLContext | None = None
+    """For connections whose protocol ALPN selects (None: they are refused). It always requires a certificate."""
     through_gateways: Mapping[str, ssl.SSLContext] = field(default_factory=dict)
     """By ALPN protocol, the contexts for dialling servers of other datacenters through mesh gateways.
 
@@ -120,7 +122,7 @@ class Security:
 
         Servers that issue certificates to agents trust the mesh's CA, but a service of the mesh is not an agent.
         """
-        if tls is None or not self.rules.verify_incoming:
+        if tls is None:
             return True
         return not any(
             kind == "URI" and "/svc/" in value for kind, value in _subject_names(tls.tls.object.getpeercert())

@@ -19,7 +19,7 @@ def tls_options(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Tls
 
     authority, ca_directory = read_option("ca-file", "CONSUL_CACERT"), read_option("ca-path", "CONSUL_CAPATH")
     try:
-        context = trusting_context(authority, "" if authority else ca_directory)
+        context = trusting_context(authority, ca_directory)
     except AuthorityError as error:
         raise ValueError(f"Error loading {'CA File' if error.key == 'ca_file' else 'CA path'}: {error}") from None
     _load_client_certificate(

@@ -8,7 +8,7 @@ from agent.config.addresses import ANY, parse_optional_address
 from agent.config.deprecations import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
-from agent.config.settings import Config
+from agent.config.settings import Config, TlsInterface
 from mesh.entries.tls import HYBRID
 from rpc.contexts import can_choose_groups
 
@@ -56,14 +56,29 @@ def find_ignored_keys(merged: dict[str, Any]) -> list[str]:
     return messages
 
 
+def _name_interfaces(config: Config) -> dict[str, TlsInterface]:
+    return {"grpc": config.tls.grpc, "https": config.tls.https, "internal_rpc": config.tls.internal_rpc}
+
+
+def _find_overridden_tls(merged: dict[str, Any], config: Config) -> list[str]:
+    """Return a warning for every TLS setting over which another one takes precedence."""
+    messages = [
+        f"ca_path has no effect on tls.{name}: only the certificates in its ca_file are trusted"
+        for name, interface in _name_interfaces(config).items()
+        if interface.ca_file and interface.ca_path
+    ]
+    if config.tls.verify_server_hostname and value_at(merged, "tls.internal_rpc.verify_outgoing") is False:
+        messages.append("tls.internal_rpc.verify_outgoing = false has no effect: verify_server_hostname requires TLS")
+    return messages
+
+
 def find_ignored_groups(config: Config) -> list[str]:
     """Return a warning for every interface whose key exchange this Python cannot limit."""
-    interfaces = {"grpc": config.tls.grpc, "https": config.tls.https, "internal_rpc": config.tls.internal_rpc}
     return [
         f"tls_ecdh_curves has no effect on tls.{name}: before Python 3.15 it can only be one group, and not "
         f"{HYBRID if can_choose_groups(['X25519']) else f'{HYBRID} or X25519'}; "
         f"{ssl.OPENSSL_VERSION} uses its defaults"
-        for name, interface in interfaces.items()
+        for name, interface in _name_interfaces(config).items()
         if interface.groups and not can_choose_groups(interface.groups)
     ]
 
@@ -135,6 +150,7 @@ def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
     return [
         *find_ignored_keys(merged),
         *find_ignored_groups(config),
+        *_find_overridden_tls(merged, config),
         *_find_empty_addresses(merged, config),
         *_find_loopback_fallback(merged, config),
         *_find_disabled_http(merged, config),

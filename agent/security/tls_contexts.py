@@ -100,14 +100,12 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
     verify_name = tls.verify_server_hostname or credentials.verify_server_hostname
     if settings.verify_incoming and config.server and accept is None:
         raise ConfigError(f"{prefix}verify_incoming: a server that requires TLS needs cert_file and key_file")
-    if accept is not None:
-        # Even if this server does not use gateways: others may do so first.
-        accept.set_alpn_protocols(list(ACCEPTED_PROTOCOLS))
     outgoing = settings.verify_outgoing or credentials.certificate
     configured_cas = _parse_certificates("".join(configured_roots(config)) if credentials.roots else "")
     start, expiry = _read_validity(settings.cert_file, credentials.certificate)
     return TlsRules(
         accept=accept,
+        accept_from_gateways=_accept_from_gateways(settings),
         insecure=insecure,
         dial=_create_client_context(prefix, settings, credentials, verify_name)
         if outgoing and not awaits_certificate
@@ -115,7 +113,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
         verify_incoming=settings.verify_incoming,
         verify_server_hostname=verify_name,
         server_name=naming.servers_name(config.datacenter, config.domain.rstrip(".")),
-        through_gateways=_gateway_contexts(config, verify_name) if config.gossip.by_gateways else {},
+        through_gateways=_gateway_contexts(config) if config.gossip.by_gateways else {},
         authorities=configured_cas,
         mesh_authorities=_parse_certificates(credentials.roots) - configured_cas,
         certificate_files=(settings.cert_file, settings.key_file),
@@ -139,10 +137,28 @@ def _read_validity(cert_file: str, certificate: str) -> tuple[float, float]:
     return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
 
 
-def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLContext]:
+def _accept_from_gateways(settings: TlsInterface) -> ssl.SSLContext | None:
+    """Return the context for connections that mesh gateways pass on; None if their clients cannot be verified.
+
+    Gateways admit any caller from outside, so a certificate is required even without `verify_incoming`. A server that
+    does not dial through gateways accepts these connections too, because other servers may switch first.
+    """
+    if not settings.cert_file or not (settings.ca_file or settings.ca_path):
+        return None
+    verifying = msgspec.structs.replace(settings, verify_incoming=True)
+    try:
+        context = _create_server_context("tls.internal_rpc.", verifying, NO_CREDENTIALS)
+    except ConfigError as error:  # Without any `verify_…` setting, nothing else needs the CA.
+        log.warning("connections through mesh gateways will be refused: %s", error)
+        return None
+    context.set_alpn_protocols(list(ACCEPTED_PROTOCOLS))
+    return context
+
+
+def _gateway_contexts(config: Config) -> dict[str, ssl.SSLContext]:
     """Return the contexts for dialling servers of other datacenters through mesh gateways, by ALPN protocol.
 
-    Raises ConfigError.
+    A gateway chooses the server, so its name is verified even without `verify_server_hostname`. Raises ConfigError.
     """
     settings = config.tls.internal_rpc
     if not settings.cert_file or not (settings.ca_file or settings.ca_path):
@@ -154,7 +170,7 @@ def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLCon
         log.warning("tls.internal_rpc.cert_file: %s %s", text, name)
     contexts = {}
     for protocol in DIALLED_PROTOCOLS:
-        contexts[protocol] = _create_client_context("tls.internal_rpc.", settings, NO_CREDENTIALS, verify_name)
+        contexts[protocol] = _create_client_context("tls.internal_rpc.", settings, NO_CREDENTIALS, verify_name=True)
         contexts[protocol].set_alpn_protocols([protocol])
     return contexts
 
@@ -282,7 +298,7 @@ def _load_certificate(
 def _load_authorities(
     prefix: str, setting: str, context: ssl.SSLContext, settings: TlsInterface, roots: str = ""
 ) -> None:
-    """Trust the CAs of `ca_file`, of every file in `ca_path`, and in a PEM string."""
+    """Trust the CAs of `ca_file` or `ca_path`, and those in a PEM string."""
     if roots:
         context.load_verify_locations(cadata=roots)
     elif not settings.ca_file and not settings.ca_path:

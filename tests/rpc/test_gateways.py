@@ -32,7 +32,9 @@ class Far(Port):
         names = self.authority.files("far", CertificateSpec("server", "dc2", dns_names=("b.server.dc2.consul",)))
         accept = self.authority.context(names, True)
         accept.set_alpn_protocols(list(ACCEPTED_PROTOCOLS))
-        self.security.rules = TlsRules(accept=accept, verify_incoming=True, server_name="server.dc2.consul")
+        self.security.rules = TlsRules(
+            accept_from_gateways=accept, verify_incoming=True, server_name="server.dc2.consul"
+        )
         self.gossip: list[bytes] = []
         self.listener.gossip = {GOSSIP_PACKETS: self._gossip}
 

@@ -45,7 +45,7 @@ def read_tls_settings(values: Mapping[str, Any]) -> TlsSettings:
     section = "internal_rpc" if "verify_server_hostname" in rpc else "defaults"
     hostname = SettingsReader(sections[section], f"tls.{section}.").flag("verify_server_hostname")
     if hostname:
-        rpc.setdefault("verify_outgoing", True)
+        rpc["verify_outgoing"] = True
     interfaces = {
         name: _read_interface(f"tls.{name}.", {**defaults, **sections[name]}, sections[name])
         for name in ("grpc", "https", "internal_rpc")

@@ -196,7 +196,7 @@ def _make_tls(settings: VaultSettings) -> Tls:
             context = client_context()
             skip_verification(context)
         else:
-            context = trusting_context(settings.ca_file, "" if settings.ca_file else settings.ca_path)
+            context = trusting_context(settings.ca_file, settings.ca_path)
         if settings.cert_file:
             use_certificate(context, settings.cert_file, settings.key_file)
     except AuthorityError as error:
