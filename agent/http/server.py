@@ -14,10 +14,11 @@ import ssl
 import time
 from collections.abc import Awaitable, Collection, Container
 from typing import IO
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 from agent.config.settings import Limits
 from agent.http.api import load_routes
+from agent.http.blocked_endpoints import is_blocked
 from agent.http.context import AgentContext
 from agent.http.metrics_port import MetricsPort
 from agent.http.middleware.audit import AuditedRequest, Auditor
@@ -277,15 +278,15 @@ class HttpServer:
             path = _decode_path(raw_path, self._agent.config.disable_http_unprintable_char_filter)
             redirect = self._find_redirect(path)
         if redirect is not None:
-            location = redirect + (f"?{raw_query}" if raw_query else "")
+            location = quote(redirect, _SAFE_IN_PATH, errors="surrogateescape") + (f"?{raw_query}" if raw_query else "")
             body = f'<a href="{html.escape(location)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
             content_type = "text/html; charset=utf-8" if body else ""
             return ApiResponse(body.encode("utf-8", "replace"), 301, content_type, {"Location": location})
         route_match = ROUTES.find(path)
-        if route_match is None or path.startswith(self._blocked):
-            if route_match is not None and self._blocked:
-                raise HttpError(403, "Endpoint is blocked by agent configuration")
+        if route_match is None:
             return self._serve_page(request, path)
+        if self._blocked and is_blocked(path, self._blocked):
+            raise HttpError(403, "Endpoint is blocked by agent configuration")
         route, rest = route_match
         narrow = ROUTES.narrowed.get(route.path)
         methods = narrow(rest) if narrow else route.handlers
@@ -348,6 +349,8 @@ class HttpServer:
 
 _CLEAN_PATH = re.compile(r"(?:/(?!\.\.?(?:/|$))[!-$&-.0-~]+)*/?")
 """Matches a path that has no escapes and needs no cleaning, which is nearly every path."""
+_SAFE_IN_PATH = "/$&+,:;=@"
+"""The reserved characters that Go does not escape in a path."""
 _META_ON_ERRORS = (
     "/v1/catalog/",
     "/v1/health/",

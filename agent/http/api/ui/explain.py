@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from concurrent.futures import CancelledError, Future
 from typing import IO, Any
 
+from agent.http.blocked_endpoints import is_blocked
 from agent.http.descriptions import WRITE, Operation, Param
 from agent.http.routing import ROUTES, ApiRequest, ApiResponse, HttpError, route, rpc_error, run_handler
 from agent.http.tenants import apply_tenants
@@ -87,7 +88,7 @@ class OwnRoutes:
         route, rest = route_match
         original = self._request
         handler = route.handlers.get(method)
-        if handler is None or path.startswith(tuple(original.agent.config.http.block_endpoints)):
+        if handler is None or is_blocked(path, original.agent.config.http.block_endpoints):
             return ApiResponse(b"The agent does not answer that", 403)
         headers = {"X-Consul-Token": original.own_token} if original.own_token else {}
         request = ApiRequest(original.agent, method, path, params, headers, read_body, original.remote)
