@@ -134,10 +134,12 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         node = op.node.node
         check_node(node.node, node.id)
         refuse_peer(node)
-        require_node_write(store, authz, node.node, node.id, is_removal=op.node.verb not in ("set", "cas"))
-        if not node.datacenter:
-            node = msgspec.structs.replace(node, datacenter=context.datacenter)
-            return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
+        if op.node.verb not in ("set", "cas"):
+            # A deletion goes by the name. In the log an ID takes precedence, and its node may have been renamed.
+            node = msgspec.structs.replace(node, id="")
+        require_node_write(store, authz, node.node, node.id)
+        node = msgspec.structs.replace(node, datacenter=node.datacenter or context.datacenter)
+        return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
     elif op.service is not None:
         if op.service.verb == "get":
             return op
@@ -157,6 +159,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         refuse_peer(check)
         if op.check.verb in ("set", "cas"):
             check = prepare_check(check, check.node)
+            if not check.check_id:
+                raise RpcError("Must provide check ID (Check.CheckID) or name (Check.Name)")
         require_check_write(store, authz, check)
         return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=check))
     elif op.session is not None:

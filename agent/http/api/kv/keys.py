@@ -1,38 +1,29 @@
 """/v1/kv and /v1/txn."""
 
-import logging
-from functools import cache
 from typing import Any
 from urllib.parse import urlencode
 
+from agent.http.api.kv.txn_bodies import TXN_OP, parse_operations
 from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param, Raw
 from agent.http.numbers import parse_unsigned
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.http.row_responses import respond_with_rows
 from model.codec.bare_json import to_bare_json
-from model.codec.wire import Wire
 from model.go.durations import SECOND, DurationError, parse_duration
-from model.go.json import JsonError, encode_json, from_json, json_type_name, parse_json
+from model.go.json import JsonError, encode_json
 from model.go.text import go_quote
-from model.namespaces import NAMESPACES_IN_JSON, partition_problem, stored, unresolved
+from model.namespaces import unresolved
 from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.structs.txn import (
-    TxnCheckOp,
     TxnError,
-    TxnKVOp,
-    TxnNodeOp,
-    TxnOp,
     TxnReadRequest,
     TxnReadResponse,
     TxnRequest,
     TxnResult,
-    TxnServiceOp,
     is_write,
 )
 from model.structs.txn import TxnResponse as Results
-
-log = logging.getLogger("lictor.agent.http")
 
 RECURSE = Param("recurse", "All keys with this prefix.", "flag")
 RAW = Param("raw", "Only the value, as it was written.", "flag")
@@ -49,7 +40,7 @@ RELEASE = Param("release", "ID of the session that unlocks the key.")
 TTL = Param("ttl", "Delete the key after this time, unless it is written again.", "duration")
 VALUE = Raw("application/octet-stream", "The value, at most `limits.kv_max_value_size` bytes.")
 
-MAX_TXN_OPS = 128
+TXN_ANSWER = {"Results": list[TxnResult] | None, "Errors": list[TxnError] | None}
 _CREATING_VERBS = ("set", "cas", "lock")
 
 
@@ -182,105 +173,6 @@ async def delete(request: ApiRequest) -> bool:
     return bool(result) if op == "delete-cas" else True
 
 
-class KVTxnOp(Wire, frozen=True):
-    """An operation on a key, as clients write it."""
-
-    verb: str = ""
-    key: str = ""
-    value: bytes | None = None
-    flags: int = 0
-    index: int = 0
-    session: str = ""
-    namespace: str = ""
-    partition: str = ""
-
-
-TXN_OP = {"KV": KVTxnOp, "Node": TxnNodeOp, "Service": TxnServiceOp, "Check": TxnCheckOp}
-TXN_ANSWER = {"Results": list[TxnResult] | None, "Errors": list[TxnError] | None}
-_OPERATIONS: dict[str, tuple[str, type[TxnNodeOp] | type[TxnServiceOp] | type[TxnCheckOp]]] = {
-    "node": ("Node", TxnNodeOp),
-    "service": ("Service", TxnServiceOp),
-    "check": ("Check", TxnCheckOp),
-}
-
-
-def _parse_operations(raw: bytes, limit: int) -> list[TxnOp]:
-    """Parse the operations of a body. Raises JsonError, HttpError 413 for too many, or for a value above `limit`."""
-    items = parse_json(raw)
-    if items is None:
-        return []
-    if not isinstance(items, list):
-        raise JsonError(f"json: cannot unmarshal {json_type_name(items)} into Go value of type api.TxnOps")
-    if len(items) > MAX_TXN_OPS:
-        message = f"Transaction contains too many operations ({len(items)} > {MAX_TXN_OPS})"
-        raise HttpError(413, message)
-    return [_one_op(item, limit) for item in items]
-
-
-def _one_op(raw: Any, limit: int) -> TxnOp:
-    """Parse one operation as clients write it: `{"KV": {"Verb", "Key", "Value", "Flags", "Index", "Session"}}` …
-
-    With several members, the KV one wins, or else the first. Raises JsonError, HttpError 413 for a long value.
-    """
-    if raw is None:
-        return TxnOp()
-    if not isinstance(raw, dict):
-        raise JsonError(f"json: cannot unmarshal {json_type_name(raw)} into Go value of type api.TxnOp")
-    ops: dict[str, Any] = {}
-    for key, value in raw.items():
-        kind = key.lower()
-        if kind != "kv" and kind not in _OPERATIONS:
-            raise JsonError(f'json: unknown field "{key}"')
-        if value is None:
-            continue
-        if kind == "kv":
-            ops["kv"] = _parse_kv_op(value, limit)
-        else:
-            name, cls = _OPERATIONS[kind]
-            ops[kind] = from_json(cls, value, unknown="ignore", path=name)
-    if "kv" in ops:
-        return TxnOp(kv=ops["kv"])
-    return TxnOp(**dict(list(ops.items())[:1]))
-
-
-def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
-    if isinstance(raw, dict):
-        for key, value in raw.items():
-            if key.lower() in ("flags", "index") and value is not None:
-                _check_unsigned(key.capitalize(), value)
-    op = from_json(KVTxnOp, raw, path="KV")
-    size = len(op.value or b"")
-    if size > limit:
-        raise HttpError(413, f'Value for key "{op.key}" is too large ({size} > {limit} bytes)')
-    namespace = op.namespace
-    if NAMESPACES_IN_JSON.get() is False:
-        if stored(namespace):
-            _warn_of_ignored_namespace()
-        namespace = ""  # Ignored, as in Consul and in earlier releases. The leader has confirmed that there are none.
-    elif problem := partition_problem(op.partition):
-        raise JsonError(problem)
-    named = unresolved(namespace)
-    entry = DirEntry(
-        key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index, namespace=named
-    )
-    return TxnKVOp(verb=op.verb, dir_ent=entry)
-
-
-@cache
-def _warn_of_ignored_namespace() -> None:
-    """Log once, since any caller can cause it."""
-    log.warning("A transaction names a namespace, but they are not enabled: its keys are those of default")
-
-
-def _check_unsigned(field: str, value: Any) -> None:
-    if value.__class__ is int and 0 <= value < 1 << 64:
-        return
-    kind = json_type_name(value)
-    if kind == "number":
-        kind = f"number {value}"
-    raise JsonError(f"json: cannot unmarshal {kind} into Go struct field KVTxnOp.KV.{field} of type uint64")
-
-
 @route(
     "PUT",
     "/v1/txn",
@@ -291,7 +183,7 @@ async def transaction(request: ApiRequest) -> ApiResponse:
     limit = max(request.agent.config.txn_max_req_len, request.agent.config.kv_max_value_size)
     max_value = request.agent.config.kv_max_value_size
     try:
-        ops = await request.parse_body(lambda raw: _parse_operations(raw, max_value), limit, "txn_max_req_len")
+        ops = await request.parse_body(lambda raw: parse_operations(raw, max_value), limit, "txn_max_req_len")
     except JsonError as error:
         raise HttpError(400, f"Failed to parse body: {error}") from None
     for op in ops:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from agent.http.api.kv.keys import _one_op
+from agent.http.api.kv.txn_bodies import _one_op
 from agent.http.routing import HttpError
 from model.go.json import JsonError, parse_json
 
