@@ -18,6 +18,8 @@ from model.go.errors import go_text
 from model.go.text import go_quote
 from model.namespaces import DEFAULT_PARTITION, stored
 
+_REMOTE_SOURCE = ("SourcePeer", "SourceSamenessGroup")
+
 
 def _parse_pair(api: ApiClient, arguments: list[str]) -> tuple[str, str]:
     if len(arguments) != 2:
@@ -63,7 +65,7 @@ def create(flags: Flags) -> int:
         return fail("Only one of -allow or -deny may be specified.")
     api = create_client(flags)
     if flags["file"]:
-        bodies = [_read_intention(name) for name in flags.arguments]
+        bodies = [_with_action(_read_intention(name), name, flags) for name in flags.arguments]
     else:
         bodies = [{"Action": "deny" if flags["deny"] else "allow"}]
         for side, text in zip(("Source", "Destination"), _parse_pair(api, flags.arguments), strict=True):
@@ -123,12 +125,28 @@ def _read_intention(name: str) -> dict[str, Any]:
         raise CommandError(f"Error parsing {name}: {go_text(error)}") from None
     if isinstance(body, dict):
         sides = "SourceName", "SourceNS", "DestinationName", "DestinationNS"
-        body = match_fields(body, *sides, "SourceType", "Action", "Description", "Permissions", "Audit")
+        body = match_fields(
+            body, *sides, *_REMOTE_SOURCE, "SourceType", "Action", "Description", "Permissions", "Audit"
+        )
     if not isinstance(body, dict) or not all(
         isinstance(body.get(key), str) and body[key] for key in ("SourceName", "DestinationName")
     ):
         raise CommandError(f"Error parsing {name}: it must be an object with SourceName and DestinationName")
-    return {"Action": "allow", **body}
+    for field in _REMOTE_SOURCE:
+        if body.get(field):
+            raise CommandError(f"Error parsing {name}: {field} needs a service-intentions entry: use `config write`")
+    return body
+
+
+def _with_action(body: dict[str, Any], file: str, flags: Flags) -> dict[str, Any]:
+    """Return a file's intention with its own action, or else with that of a flag. Raises CommandError."""
+    if body.get("Action") or body.get("Permissions"):
+        return {"Action": "", **body}
+    if not flags["allow"] and not flags["deny"]:
+        raise CommandError(
+            f'Error parsing {file}: it has no Action: set it to "allow" or "deny", or use -allow or -deny'
+        )
+    return {**body, "Action": "deny" if flags["deny"] else "allow"}
 
 
 def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> None:

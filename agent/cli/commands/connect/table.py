@@ -556,7 +556,7 @@ if they are not, and 2 if the check failed.
             Flag("replace", "Replace an existing intention between the same services.", "bool", False),
         ),
         """
-Creates an intention between two services, or intentions from files.
+Creates an intention between two services, or intentions from files. A file without an Action needs -allow or -deny.
 
     $ lictor intention create web db
     $ lictor intention create -deny -meta=ticket=77 '*' db

@@ -1,6 +1,7 @@
 """`services export`, `exported-services` and `imported-services`: what this cluster shares with peers."""
 
 import json
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -8,6 +9,7 @@ from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
+from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
@@ -36,7 +38,20 @@ def export(flags: Flags) -> int:
     to = [f'cluster peers "{",".join(peers)}"'] if peers else []
     to += [f'partitions "{",".join(partitions)}"'] if partitions else []
     print(f'Successfully exported service "{name}" to {" and to ".join(to)}')
+    _warn_of_overridden(entry.get("Services") or [], services)
     return 0
+
+
+def _warn_of_overridden(before: list[dict[str, Any]], after: list[dict[str, Any]]) -> None:
+    """Name the consumers of wildcards that a new, more specific line has left out."""
+    for line in after[len(before) :]:
+        covering = stored(line.get("Namespace", "")), ANY_NAMESPACE
+        wildcards = [old for old in before if old["Name"] == "*" and stored(old.get("Namespace", "")) in covering]
+        omitted = [consumer for old in wildcards for consumer in old["Consumers"] if consumer not in line["Consumers"]]
+        if omitted:
+            names = ", ".join(sorted({name for consumer in omitted for name in consumer.values() if name}))
+            text = f'Warning: this export overrides that of "*", so these cannot call the service: {names}'
+            print(printable(text), file=sys.stderr)
 
 
 def list_exports(flags: Flags) -> int:

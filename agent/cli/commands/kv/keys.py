@@ -110,14 +110,17 @@ def _encode_text(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass")
 
 
-def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
+def _format_metadata(pair: dict[str, Any]) -> bytes:
     rows = [(name, pair[name]) for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex")]
     if "ExpirationTime" in pair:
         rows.append(("ExpirationTime", pair["ExpirationTime"]))
     rows.append(("Session", pair.get("Session") or "-"))
     rows += [(name, pair[name]) for name in ("Partition", "Namespace") if name in pair]
-    lines = [_encode_text(f"{name:<16} {item}\n") for name, item in rows]
-    return b"".join([*lines, f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
+    return b"".join(_encode_text(f"{name:<16} {item}\n") for name, item in rows)
+
+
+def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
+    return b"".join([_format_metadata(pair), f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
 
 
 def _format_line(pair: dict[str, Any], as_base64: bool, with_namespace: bool) -> bytes:
@@ -133,7 +136,11 @@ def get(flags: Flags) -> int:
     if flags["keys"]:
         if flags["at"]:
             return fail("Error! Only one of -at and -keys can be given")
-        names = query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
+        if flags["recurse"] and flags["detailed"] and not is_json:
+            _write_values(b"\n".join(map(_format_metadata, query_keys(api, key, {"recurse": True}) or [])))
+            return 0
+        separator = "" if flags["recurse"] else flags["separator"]
+        names = query_keys(api, key, {"keys": True, "separator": separator}) or []
         if is_json:
             return print_json(names)
         _write_values(*(_encode_text(f"{name}\n") for name in names))

@@ -73,7 +73,7 @@ its `namespace`.
             Flag("detailed", "Also show indexes, flags, the session and the namespace.", "bool", False),
             Flag("keys", "List only the names of keys with the prefix.", "bool", False),
             Flag("recurse", "Show all keys with the prefix.", "bool", False),
-            Flag("separator", "With -keys, list names only up to this separator, like folders.", default="/"),
+            Flag("separator", "With -keys and without -recurse, list names only up to this separator.", default="/"),
         ),
         """
 Prints the value of a key, byte for byte, and a line feed. It is an error if the key does not exist. With -keys or

@@ -2,6 +2,7 @@
 
 import json
 import math
+import posixpath
 import re
 import sys
 import time
@@ -72,7 +73,8 @@ def import_(flags: Flags) -> int:
         if re.fullmatch(r"[\w./~][\w./~-]{0,200}", data):
             return fail(f"Cannot unmarshal data: {data} is not JSON. To read a file, use @{data}")
         return fail(f"Cannot unmarshal data: {error}")
-    entries = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
+    entries = [_parse_import_entry(number, row) for number, row in enumerate(_require_list(document))]
+    entries = _add_prefix(flags["prefix"], entries)
     if flags["ignore-namespaces"]:
         entries = [entry._replace(namespace="") for entry in entries]
         _require_distinct_keys(entries)
@@ -82,6 +84,23 @@ def import_(flags: Flags) -> int:
     clients = {name: _client_for(api, name, flags["namespace"]) for name in sorted({row.namespace for row in entries})}
     Import(entries, clients).run()
     return 0
+
+
+def _add_prefix(prefix: str, entries: list[Entry]) -> list[Entry]:
+    """Return the entries below a folder, with one slash in between: no URL can name a key with two, or a leading one.
+
+    Raises CommandError if two keys would become the same.
+    """
+    folder = posixpath.normpath(f"/{prefix}").strip("/")
+    if not folder:
+        return entries
+    moved = [entry._replace(key=f"{folder}/{entry.key.lstrip('/')}") for entry in entries]
+    origins: dict[tuple[str, str], str] = {}
+    for original, entry in zip(entries, moved, strict=True):
+        other = origins.setdefault((entry.namespace, entry.key), original.key)
+        if other != original.key:
+            raise CommandError(f"{_NOTHING_IMPORTED}: {other!r} and {original.key!r} would both become {entry.key!r}")
+    return moved
 
 
 def _require_distinct_keys(entries: list[Entry]) -> None:
@@ -147,7 +166,7 @@ def _require_list(document: Any) -> list[Any]:
     return document
 
 
-def _parse_import_entry(number: int, row: Any, prefix: str) -> Entry:
+def _parse_import_entry(number: int, row: Any) -> Entry:
     """Parse one key of an import. Raises CommandError."""
     from model.go.json import decode_base64, match_fields
     from model.go.time import GoTime
@@ -178,4 +197,4 @@ def _parse_import_entry(number: int, row: Any, prefix: str) -> Entry:
         raise CommandError(f"{error_prefix} ({key}): namespace must be the name of a namespace, not {namespace!r:.80}")
     if problem := partition_problem(fields.get("partition")):
         raise CommandError(f"{error_prefix} ({key}): {problem}")
-    return Entry(f"{prefix.rstrip('/')}/{key}" if prefix else key, flags, content, expiration, namespace)
+    return Entry(key, flags, content, expiration, namespace)

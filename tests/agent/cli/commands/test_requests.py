@@ -160,7 +160,7 @@ def test_intention_commands_send_the_expected_requests(tmp_path: Path, capsys: p
     answers["POST /v1/connect/intentions"] = {"ID": "i"}
     exact = "/v1/connect/intentions/exact"
     (tmp_path / "one.json").write_text('{"SourceName": "f", "DestinationName": "db", "Description": "why"}')
-    assert run(["intention", "create", "-file", str(tmp_path / "one.json")]) == 0
+    assert run(["intention", "create", "-allow", "-file", str(tmp_path / "one.json")]) == 0
     assert asked == [(
         "POST /v1/connect/intentions",
         {"SourceType": "consul", "Action": "allow", "SourceName": "f", "DestinationName": "db", "Description": "why"},

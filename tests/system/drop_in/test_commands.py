@@ -1,0 +1,74 @@
+"""Commands whose flags mean something else together."""
+
+import json
+
+import pytest
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server()
+
+
+def export_of(*keys):
+    return json.dumps([{"key": key, "value": "MQ=="} for key in keys])
+
+
+def test_keys_with_recurse_lists_the_whole_tree(server):
+    keys = ["tree/a", "tree/b/c", "tree/b/d/e"]
+    for key in keys:
+        server.put(f"kv/{key}", b"hidden")
+    assert server.cli("kv", "get", "-keys", "tree/").stdout.split() == ["tree/a", "tree/b/"]
+    assert server.cli("kv", "get", "-keys", "-recurse", "tree").stdout.split() == keys
+    details = server.cli("kv", "get", "-keys", "-recurse", "-detailed", "tree").stdout
+    assert [line.split()[1] for line in details.splitlines() if line.startswith("Key")] == keys
+    assert "hidden" not in details
+
+
+@pytest.mark.parametrize(("prefix", "folder"), [("one", "one"), ("two//", "two"), ("./three//x", "three/x")])
+def test_an_import_joins_prefix_and_key_with_one_slash(server, prefix, folder):
+    assert server.cli("kv", "import", f"-prefix={prefix}", export_of("/db/host", "empty/")).returncode == 0
+    assert server.get(f"kv/{folder}?keys") == [f"{folder}/db/host", f"{folder}/empty/"]
+
+
+def test_an_import_drops_the_leading_slash_of_a_prefix(lictor_only, server):
+    assert server.cli("kv", "import", "-prefix=/rooted", export_of("a")).returncode == 0
+    assert server.get("kv/rooted/a?raw") == 1
+
+
+def test_an_import_refuses_keys_that_a_prefix_would_merge(lictor_only, server):
+    result = server.cli("kv", "import", "-prefix=merged", export_of("a", "/a"))
+    assert (result.returncode, "would both become 'merged/a'" in result.stderr) == (1, True)
+    assert server.send("GET", "kv/merged/a").status == 404
+
+
+def create_from_file(server, folder, destination, *flags, **fields):
+    """Return the command's exit code, and the resulting actions of the local service `guest`."""
+    file = folder / "intention.json"
+    file.write_text(json.dumps({"SourceName": "guest", "DestinationName": destination, **fields}))
+    code = server.cli("intention", "create", *flags, "-file", str(file)).returncode
+    rows = [row for row in server.get("connect/intentions") if row["DestinationName"] == destination]
+    return code, [row.get("Action") for row in rows if not row.get("SourcePeer")]
+
+
+def test_a_file_without_an_action_allows_nothing(server, tmp_path):
+    assert create_from_file(server, tmp_path, "vault") == (1, [])
+    assert create_from_file(server, tmp_path, "vault", Acton="deny") == (1, [])
+    assert create_from_file(server, tmp_path, "vault", Action="deny") == (0, ["deny"])
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+def test_a_flag_supplies_the_action_that_a_file_lacks(lictor_only, server, tmp_path, action):
+    assert create_from_file(server, tmp_path, f"to-{action}", f"-{action}") == (0, [action])
+
+
+def test_a_file_about_a_peers_service_does_not_replace_the_local_namesake(lictor_only, server, tmp_path):
+    server.write_entry("service-intentions", "bank", Sources=[{"Name": "guest", "Action": "deny"}])
+    assert create_from_file(server, tmp_path, "bank", "-replace", Action="allow", SourcePeer="west") == (1, ["deny"])
+
+
+def test_an_export_by_name_reports_the_peers_that_it_cuts_off(lictor_only, server):
+    assert not server.cli("services", "export", "-name=*", "-consumer-peers=east,west").stderr
+    assert (
+        "cannot call the service: east\n" in server.cli("services", "export", "-name=db", "-consumer-peers=west").stderr
+    )
