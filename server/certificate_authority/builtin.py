@@ -53,10 +53,18 @@ class BuiltinProvider:
             same_kind = bool(settings.private_key) or kind == (settings.key_type, settings.key_bits)
             same_root = not settings.root_cert or settings.root_cert.strip() == active.root_cert.strip()
             same_key = not settings.private_key or settings.private_key.strip() == state.private_key.strip()
-            if same_kind and same_root and same_key:
+            if same_kind and same_root and same_key and not self._withdraws_own_root():
                 await self._rename_state(state, provider_id(settings))
                 return IssuingRoot(active.root_cert)
         return await self._new_root()
+
+    def _withdraws_own_root(self) -> bool:
+        """Return whether these settings lack a key or a certificate that the stored ones name, as after a leak."""
+        stored = self._state().config
+        if stored is None or stored.provider != self.name:
+            return False
+        old, new = parse_config(stored.config), self._settings
+        return bool((old.private_key and not new.private_key) or (old.root_cert and not new.root_cert))
 
     async def renew_issuer(self, active: CARoot) -> IssuingRoot:
         """Create a new root: a key that is missing from the state is lost."""
