@@ -125,7 +125,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         host_node_id=not read.flag("disable_host_node_id", True),
         skip_leave_on_interrupt=read.flag("skip_leave_on_interrupt", server),
         enable_script_checks=read.flag("enable_script_checks"),
-        enable_local_script_checks=read.flag("enable_local_script_checks") or read.flag("enable_script_checks"),
+        enable_local_script_checks=read.flag("enable_local_script_checks", read.flag("enable_script_checks")),
         check_update_interval=read.seconds("check_update_interval", 300.0),
         discard_check_output=read.flag("discard_check_output"),
         check_output_max_size=read.number("check_output_max_size", 4096),

@@ -26,7 +26,7 @@ _JWT = "auto_config.authorization.static"
 
 _TLS: dict[str, tuple[object, str]] = {
     "ca_file": (None, "File with the CA certificates (PEM) that verify the other side."),
-    "ca_path": (None, "Directory of CA certificates."),
+    "ca_path": (None, "Directory of CA certificates. It is ignored where `ca_file` is set."),
     "cert_file": (None, "File with the agent's certificate (PEM)."),
     "key_file": (None, "File with the certificate's private key (PEM)."),
     "tls_cipher_suites": (Varies("OpenSSL's"), "Cipher suites for TLS 1.2."),
@@ -296,8 +296,14 @@ KEYS: dict[str, tuple[object, str]] = {
         "`/debug/pprof` is specific to Go: it responds with 401 without this key, and with 404 with it. Use `lictor "
         "debug` instead.",
     ),
-    "enable_local_script_checks": (False, "Allows script checks in configuration files."),
-    "enable_script_checks": (False, "Allows script checks, including those registered through the API."),
+    "enable_local_script_checks": (
+        None,
+        "Allows script checks in configuration files. The default is the value of `enable_script_checks`.",
+    ),
+    "enable_script_checks": (
+        False,
+        "Allows script checks, including those registered through the API. A start without it removes the latter.",
+    ),
     "enable_syslog": (False, "Also logs to syslog (`/dev/log`)."),
     "encrypt": (None, "Key for [gossip encryption](members.md#gossip-keys)."),
     "encrypt_verify_incoming": (True, "If false, accepts unencrypted gossip; for use while you enable encryption."),
@@ -317,7 +323,10 @@ KEYS: dict[str, tuple[object, str]] = {
         "lictor only: host names by which browsers may address the agent over plain HTTP; see [The web "
         "UI](ui.md#pages-of-other-sites).",
     ),
-    "http_config.block_endpoints": ([], "Prefixes of API paths that are refused with 403."),
+    "http_config.block_endpoints": (
+        [],
+        "Prefixes of API paths that are refused with 403, [with their equivalents](tls.md#blocked-endpoints).",
+    ),
     "http_config.max_header_bytes": (Varies("1 MiB"), "Maximum size of a request's line and headers."),
     "http_config.response_headers": ({}, "Headers to add to every response."),
     "http_config.use_cache": (True, "If false, `?cached` is ignored."),
@@ -523,7 +532,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "tls.grpc.use_auto_cert": (False, "Presents the certificate from `auto_encrypt`."),
     "tls.grpc.verify_incoming": (
         _FROM_TLS_DEFAULTS,
-        "Requires callers to present a certificate, which `ca_file` and `ca_path` verify. Envoys, `consul-dataplane` "
+        "Requires callers to present a certificate, which `ca_file` or `ca_path` verifies. Envoys, `consul-dataplane` "
         "and peers have none, so set it to `false` if `tls.defaults.verify_incoming` is true.",
     ),
     "tls.internal_rpc.ca_key_file": (

@@ -22,7 +22,7 @@ from model.go.durations import add_duration_hint
 from model.go.json import JsonError
 from model.go.weak_decode import WeakError
 from model.scoped_ids import ScopedID, service_key
-from model.structs.catalog import ServiceDefinition
+from model.structs.catalog import CheckType, ServiceDefinition
 
 _PROTOCOLS = (2, 3)
 _RAFT_PROTOCOL = 3
@@ -100,18 +100,20 @@ def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool])
 
     `is_registered` returns whether a service with that ID was registered by the API.
     """
-    scripts_allowed, service_ids = config.enable_local_script_checks, set[ScopedID]()
+    service_ids = set[ScopedID]()
     services = [files.parse_service(raw) for raw in config.services]
-    if not scripts_allowed and any(map(files.find_on_demand, config.services)):
+    if not config.enable_local_script_checks and any(map(files.find_on_demand, config.services)):
         raise DefinitionError("on_demand runs commands; to allow that, set enable_local_script_checks = true")
     for definition in services:
-        parts = expand(definition, config.node_name, scripts_allowed, lambda _: config.ports.sidecar_min_port)
+        parts = expand(definition, config.node_name, True, lambda _: config.ports.sidecar_min_port)
+        _check_scripts(config, *(check for part in parts for _, check in part.checks))
         service_ids.update(service_key(part.service) for part in parts)
     checks = [files.parse_check(raw) for raw in config.checks]
     for definition_of_check in checks:
         if not definition_of_check.check_id:
             raise DefinitionError("CheckID missing: a check needs an id or a name")
-        validate_check(definition_of_check.check, scripts_allowed)
+        validate_check(definition_of_check.check, scripts_allowed=True)
+        _check_scripts(config, definition_of_check.check)
         if (
             definition_of_check.service_id
             and definition_of_check.owner_key not in service_ids
@@ -119,6 +121,15 @@ def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool])
         ):
             raise DefinitionError(f'ServiceID "{definition_of_check.owner_key}" does not exist')
     return LocalDefinitions(services, checks)
+
+
+def _check_scripts(config: Config, *checks: CheckType) -> None:
+    """Raise DefinitionError if files may not have script checks; their setting is not that of the API."""
+    if not config.enable_local_script_checks and any(check.script_args for check in checks):
+        raise DefinitionError(
+            "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or "
+            "'enable_local_script_checks' to true"
+        )
 
 
 def _check_entry(prefix: str, raw: dict[str, Any]) -> None:

@@ -36,6 +36,9 @@ class Change:
     """Whether the added entries are the complete set from the configuration files. They replace stored ones."""
     identities: dict[ScopedID, IdentitySelector | None] = field(default_factory=dict)
     """Those of the `services`."""
+    restored_services: set[ScopedID] = field(default_factory=set)
+    restored_checks: set[ScopedID] = field(default_factory=set)
+    """The added entries that return to their definitions in files, because a registration is taken back."""
 
     def to_files(self, store: RegistrationStore) -> FileUpdate:
         """Return the update of the stored files.
@@ -52,6 +55,8 @@ class Change:
                 update |= store.encode_check(check, definition, token)
             for key, (service, token) in self.services.items():
                 update |= store.encode_service(service, token, self.identities.get(key))
+            removed_services = [*self.restored_services, *removed_services]
+            removed_checks = [*self.restored_checks, *removed_checks]
         return update | store.removal("services", removed_services) | store.removal("checks", removed_checks)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 import time
 from collections.abc import Callable, Container, Iterable
@@ -163,6 +164,9 @@ class Registrations:
                 self._store.discard("checks", check_key(check))
             elif definition is None:
                 self.local.put_check(check, None, token)  # A maintenance check.
+            elif definition.script_args and not self._config.enable_script_checks:
+                log.warning("Removed a script check, as enable_script_checks is not set: check=%s", check_key(check))
+                self._store.discard("checks", check_key(check))
             else:
                 # Its stored status may be outdated.
                 self._put_check(msgspec.structs.replace(check, status=CRITICAL, output=""), definition, token)
@@ -243,13 +247,15 @@ class Registrations:
                 undo.checks[key] = local.checks[key], local.definitions.get(key), check_tokens.get(key, "")
             else:
                 undo.removed_checks.append(key)
+        undo.restored_services = local.services_from_files.intersection(undo.services)
+        undo.restored_checks = local.checks_from_files.intersection(undo.checks)
         return undo
 
     def plan_revert(self, change: Change, undo: Change) -> Change:
         """Take back a change with its `plan_undo`, unless a later one has replaced or removed one of its services."""
         if any(self.local.registered.get(key) is not service for key, (service, _) in change.services.items()):
             return Change()
-        revert = Change(undo.services, undo.checks, undo.removed_services, identities=undo.identities)
+        revert = dataclasses.replace(undo, removed_checks=[])
         self._remove_checks_of(revert, undo.removed_services)
         added = (key for key in undo.removed_checks if key in self.local.checks)
         revert.removed_checks = list(dict.fromkeys([*revert.removed_checks, *added]))
@@ -354,6 +360,11 @@ class Registrations:
         if change.from_files:
             self.local.services_from_files = set(change.services)
             self.local.checks_from_files = set(change.checks)
+        else:  # What the API replaces no longer belongs to a file.
+            self.local.services_from_files.difference_update(change.services)
+            self.local.checks_from_files.difference_update(change.checks)
+            self.local.services_from_files |= change.restored_services
+            self.local.checks_from_files |= change.restored_checks
         for check_id in change.removed_checks:
             self._remove_check(check_id)
         for service_id, (service, token) in change.services.items():
