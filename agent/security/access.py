@@ -86,6 +86,6 @@ class TokenAccess:
             return self._resolver.authorizer(secret)
         managed = self._managed.get(secret)
         if managed is not None:  # Works without servers, too.
-            return managed.authorizer(self._settings.default_allow)
+            return managed.authorizer()
         await self._remote.refresh(secret)
         return self._remote.authorizer(secret)

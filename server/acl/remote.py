@@ -1,6 +1,7 @@
 """Tokens resolved remotely: by the servers for a client agent, by the primary datacenter for a secondary.
 
-Results are cached for `token_ttl`. While no server responds, `down_policy` applies.
+Results are cached for `token_ttl`. While no server responds, `down_policy` applies. Neither extends the life of a
+token beyond its expiration time.
 """
 
 import logging
@@ -12,10 +13,11 @@ from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.rules import empty_rules
 from model.errors import ACLNotFound, RpcError
-from model.structs.acl import ACLTokenGetRequest, ACLTokenResponse
+from model.structs.acl import ACLToken, ACLTokenGetRequest, ACLTokenResponse
 from server.acl.resolver import authorizer_of
 from server.acl.settings import AclSettings
 from server.acl.token_authorizer import TokenAuthorizer
+from server.state.acl import is_expired
 
 log = logging.getLogger("lictor.acl")
 
@@ -32,12 +34,13 @@ ReadToken = Callable[[ACLTokenGetRequest], Awaitable[ACLTokenResponse]]
 class CachedToken(NamedTuple):
     """A cached result: the authorizer (None for an unknown token), and when it was read, in monotonic seconds.
 
-    `vouched`: a server has confirmed that the token exists.
+    `vouched`: a server has confirmed that the token exists. `row` is the token as a server has last returned it.
     """
 
     authorizer: TokenAuthorizer | None
     at: float
     vouched: bool = False
+    row: ACLToken | None = None
 
 
 class RemoteTokens:
@@ -50,13 +53,16 @@ class RemoteTokens:
         authority: str,
         read_token: ReadToken,
         clock: Callable[[], float] = time.monotonic,
+        now: Callable[[], int] = time.time_ns,
     ) -> None:
+        """`clock` returns monotonic seconds, `now` nanoseconds since the epoch."""
         self._settings = settings
         self._datacenter = datacenter
         self._authority = authority
         """The datacenter whose servers resolve the tokens."""
         self._read_token = read_token
         self._clock = clock
+        self._now = now
         self._valid_tokens: dict[str, CachedToken] = {}
         """Confirmed tokens; the most recently used one is the last."""
         self._unknown_tokens: dict[str, CachedToken] = {}
@@ -94,6 +100,7 @@ class RemoteTokens:
             cached is None
             or cached.authorizer is None
             or self._clock() - cached.at > self._settings.token_ttl + CALL_GRACE
+            or (cached.row is not None and is_expired(cached.row, self._now()))
         ):
             raise ACLNotFound()
         return cached.authorizer
@@ -115,7 +122,7 @@ class RemoteTokens:
             reply = ACLTokenResponse()
         allow = self._settings.default_allow
         if reply.found_token is not None:
-            return CachedToken(authorizer_of(reply, self._datacenter, allow), self._clock(), True)
+            return CachedToken(authorizer_of(reply, self._datacenter, allow), self._clock(), True, reply.found_token)
         if secret in ("", ANONYMOUS_SECRET):
             return CachedToken(TokenAuthorizer(ANONYMOUS_ID, empty_rules(), allow), self._clock(), True)
         return CachedToken(None, self._clock())
@@ -131,7 +138,8 @@ class RemoteTokens:
         accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "unknown"
         known = cached.authorizer if cached is not None else None
         home, account = (known.home, known.account) if known is not None else ("", "")
-        return CachedToken(TokenAuthorizer(accessor, empty_rules(), policy == "allow", home, account=account), now)
+        authorizer = TokenAuthorizer(accessor, empty_rules(), policy == "allow", home, account=account)
+        return CachedToken(authorizer, now, row=cached.row if cached is not None else None)
 
     def _store(self, secret: str, token: CachedToken) -> None:
         """Cache a result, evicting the oldest of its kind."""

@@ -51,9 +51,9 @@ class ConfiguredToken(NamedTuple):
     accessor: str
     rules: Rules
 
-    def authorizer(self, default_allow: bool) -> TokenAuthorizer:
-        """Return the token's authorizer."""
-        return TokenAuthorizer(self.accessor, self.rules, default_allow, has_namespaces=True)
+    def authorizer(self) -> TokenAuthorizer:
+        """Return the token's authorizer. It has only its rules, whatever the default policy allows."""
+        return TokenAuthorizer(self.accessor, self.rules, default_allow=False, has_namespaces=True)
 
 
 class RemoteTokenSource(Protocol):
@@ -90,7 +90,7 @@ class Resolver:
         """The progress of that replication while this server leads."""
         self.remote_tokens = remote_tokens
         """Resolves tokens that are not in the state, in a secondary datacenter."""
-        self._management = ConfiguredToken("server-management", MANAGEMENT).authorizer(settings.default_allow)
+        self._management = ConfiguredToken("server-management", MANAGEMENT).authorizer()
         self._authorizers: dict[str, tuple[ACLToken | None, TokenAuthorizer]] = {}
         """By secret, with the stored row that each was made from; the anonymous token may have none yet."""
         self._authorizers_version: tuple[Acl | None, int] = (None, -1)
@@ -133,7 +133,7 @@ class Resolver:
         """Return the authorizer of a secret. Raises RpcError when no token has it, or the token has expired."""
         configured = self.configured_tokens.get(secret)
         if configured is not None:
-            return configured.authorizer(self.settings.default_allow)
+            return configured.authorizer()
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
             return self._management

@@ -212,11 +212,18 @@ class TokenAuthorizer:
 
     def allowed_some(self, resource: Resource, access: Access) -> bool:
         """Return whether access to any resource of a kind is allowed."""
+        return self._decide_some(resource, access, self._allow)
+
+    def has_rule_for_some(self, resource: Resource, access: Access) -> bool:
+        """Like `allowed_some`, but the default policy does not count."""
+        return self._decide_some(resource, access, default=False)
+
+    def _decide_some(self, resource: Resource, access: Access, default: bool) -> bool:
         for rules in (self._reading if access == "read" else self._writing)[resource]:
             decided = rules.decide_any(resource, access)
             if decided is not None:
                 return decided
-        return self._allow
+        return default
 
     def allowed_some_anywhere(self, resource: Resource, access: Access) -> bool:
         """Return whether access to any resource of a kind is allowed in any namespace."""
@@ -284,8 +291,8 @@ class _EveryNamespace(TokenAuthorizer):
     def allowed_every(self, resource: Resource, access: Access) -> bool:
         return all(member.allowed_every(resource, access) for member in self.members)
 
-    def allowed_some(self, resource: Resource, access: Access) -> bool:
-        return all(member.allowed_some(resource, access) for member in self.members)
+    def _decide_some(self, resource: Resource, access: Access, default: bool) -> bool:
+        return all(member._decide_some(resource, access, default) for member in self.members)
 
     def key_read_below(self, prefix: str) -> bool:
         return all(member.key_read_below(prefix) for member in self.members)

@@ -202,12 +202,30 @@ class AclReplication:
         changed, deleted = diff_hashes(self._local_hashes(kind), remote)
         for batch in _split_batches(deleted):  # First, as a new row may have the name of a deleted one.
             await propose(self._context, kind.delete, kind.delete_request(batch))
+        if kind is not TOKENS:
+            await self._release_names(kind, [rows[identifier] for identifier in changed])
         acl = self._context.fsm.store.acl
         early = {identifier for identifier in changed if not acl.is_active(rows[identifier].namespace)}
         await self._copy(kind, (identifier for identifier in changed if identifier not in early))
         if early:  # Namespaces are replicated on their own.
             await self._wait_for_namespaces({rows[identifier].namespace for identifier in early})
             await self._copy(kind, sorted(early))
+
+    async def _release_names(self, kind: ReplicatedKind, changed: list[Any]) -> None:
+        """Rename the local policies or roles whose names have passed to other rows, so that those can be written.
+
+        Two rows may have exchanged their names, so no order of writes would do. A renamed row keeps its permissions,
+        and has its ID as its name until it is copied, too.
+        """
+        acl = self._context.fsm.store.acl
+        find_by_name = acl.policy_by_name if kind is POLICIES else acl.role_by_name
+        renamed = {}
+        for row in changed:
+            holder, _ = find_by_name(row.name, namespace=row.namespace)
+            if holder is not None and holder.id != row.id:
+                renamed[holder.id] = msgspec.structs.replace(holder, name=holder.id, hash=None)
+        for batch in _split_batches(list(renamed)):
+            await propose(self._context, kind.put, kind.put_request([renamed[identifier] for identifier in batch]))
 
     def _covers(self, row: Any) -> bool:
         return bool(row.namespace) == bool(self._namespace)

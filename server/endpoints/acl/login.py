@@ -222,12 +222,17 @@ async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLOI
 
 @write("ACL.Logout")
 async def logout(context: Context, args: ACLLogoutRequest) -> bool:
-    """Delete the token of this request, which a login has created."""
+    """Delete the token of this request, which a login has created; a global one in the primary datacenter."""
     check_logins_enabled(context)
     if not args.token:
         raise ACLNotFound()
     if args.token in context.acl.configured_tokens:
         raise PermissionDenied("token wasn't created via login")
+    known = context.fsm.store.acl.token_by_secret(args.token)
+    if context.acl.is_secondary and (known is None or not known.local):
+        # Only the leader can decide this: a follower may not have a new local token yet.
+        for_primary = msgspec.structs.replace(args, datacenter=context.acl.settings.primary_datacenter)
+        return bool(await context.call("ACL.Logout", for_primary))
     token = context.acl.token(args.token)
     if not token.auth_method:
         raise PermissionDenied("token wasn't created via login")

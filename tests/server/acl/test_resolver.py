@@ -189,10 +189,12 @@ class Client:
     """A client agent's token cache, with its own clock."""
 
     def __init__(self, server: AclServer, down_policy: str = "extend-cache", recovery: str = "") -> None:
-        self.now = 0.0
+        self.now = self.epoch = 0.0
         self.asking = Asking(server)
         settings = AclSettings(enabled=True, default_allow=False, down_policy=down_policy, token_ttl=30.0)
-        self.remote = RemoteTokens(settings, "dc1", "dc1", self.asking.token, self.clock)
+        self.remote = RemoteTokens(
+            settings, "dc1", "dc1", self.asking.token, self.clock, lambda: int((self.epoch + self.now) * 1e9)
+        )
         tokens = AgentTokens(AclConfig(tokens=AclTokens(agent_recovery=recovery)), None)
         self.access = TokenAccess(settings, "c1", tokens, None, self.remote)
 
@@ -291,3 +293,20 @@ async def test_the_client_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
         client.now += 3600.0 * down
         assert await client.may(token.secret_id), "made-up secrets push out no token"
     assert len(client.remote._valid_tokens) + len(client.remote._unknown_tokens) <= 16
+
+
+@pytest.mark.parametrize("down_policy", ["extend-cache", "async-cache", "allow"])
+@pytest.mark.parametrize("is_down", [False, True])
+async def test_a_cached_token_ends_at_its_expiration_time(down_policy, is_down):
+    server = await acl_server()
+    await server.policy("a", READ_A)
+    token = await server.token("a", expiration_ttl=100 * 10**9)
+    client = Client(server, down_policy)
+    client.epoch = token.expiration_time.unix - 100
+    assert await client.may(token.secret_id)
+    client.asking.down = is_down
+    client.now = 99
+    assert await client.may(token.secret_id)
+    for client.now in (101, 500):
+        with pytest.raises(RpcError, match="ACL not found"):
+            await client.may(token.secret_id)
