@@ -35,7 +35,7 @@ class InboundTlsContexts:
         self.local_context: ssl.SSLContext
         """For callers of this cluster."""
         self._peers: dict[str, TrustBundle] = {}
-        """The peers that may call, by the server name that their callers request."""
+        """The peers that may call, by the end of the server names that their callers request."""
         self._contexts: dict[TrustBundle, ssl.SSLContext] = {}
         """The contexts of peers, made at their first call."""
         self._domains: dict[str, TrustBundle] = {}
@@ -64,7 +64,7 @@ class InboundTlsContexts:
             for peer in (chain.tls.peers if chain.tls is not None else ())
         }
         self._peers = {
-            naming.peered_sni(snapshot.service_ref, bundle.peer, snapshot.trust_domain).lower(): bundle
+            naming.peered_sni_suffix(bundle.peer, snapshot.trust_domain).lower(): bundle
             for bundle in snapshot.trust
             if bundle.peer in allowed_peers and not naming.is_federated(bundle.peer)
         }
@@ -84,7 +84,9 @@ class InboundTlsContexts:
     def _select_context(self, connection: ssl.SSLObject, server_name: str | None, _: ssl.SSLContext) -> int | None:
         """Select the context by the server name in a caller's ClientHello; OpenSSL calls this."""
         name = (server_name or "").lower()
-        peer = self._peers.get(name) if name.endswith(f".{self._own_domain}") else self._combined
+        peer = self._combined
+        if name.endswith(f".{self._own_domain}"):  # After a redirect, the name begins with another service.
+            peer = next((bundle for suffix, bundle in self._peers.items() if name.endswith(suffix)), None)
         context = self._context_for(peer) if peer is not None else None
         if context is None:
             return None

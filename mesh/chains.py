@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
+from mesh.dialects import has_kubernetes_dialect
 from mesh.extensions.rules import CALL_EXTENSIONS
 from mesh.localities import NEAR_FIRST
 from mesh.lookup import Lookup, referred_namespace
@@ -332,7 +333,7 @@ class _Compiler:
         router = self.entry(EntryKind.SERVICE_ROUTER, self.service) if self.uses_routing else None
         all_routes = (router.routes or ()) if isinstance(router, ServiceRouterConfigEntry) else ()
         own_routes = [route for route in all_routes if match_of(route).port.lower() == self.port]
-        if router is None or (not own_routes and (self.port or all_routes)):
+        if not isinstance(router, ServiceRouterConfigEntry) or (not own_routes and (self.port or all_routes)):
             return self.splitter_or_resolver_node(self.service, ())
         self.check_same_protocol(self.service)
         namespace = spelled(self.service.namespace)
@@ -352,7 +353,7 @@ class _Compiler:
                 next_key = self.resolver_node(subset)
             else:
                 next_key = self.splitter_or_resolver_node(service, (), port)
-            routes.append(DiscoveryRoute(route, next_key))
+            routes.append(DiscoveryRoute(route, next_key, has_kubernetes_dialect(router)))
         name = naming.chain_node_name(self.service, None)
         key = f"router:{name}"
         common = [route for route in routes if match_of(route.definition).callers is None]

@@ -5,6 +5,7 @@ from operator import attrgetter
 
 import msgspec
 
+from model.feature_gates import SHARED_EXPORTS
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, is_valid_name, spelled, stored
 from model.structs.catalog import PeeredDecisions, PeeringServiceMeta, ServiceRef
@@ -12,9 +13,13 @@ from model.structs.config_entries import ExportedServicesConfigEntry, MeshConfig
 
 EXPORTS = (EntryKind.EXPORTED_SERVICES, "default")
 """Kind and name of the entry."""
+ONLY_IN_PRIMARY = (
+    "exported-services writes must not target secondary datacenters: the entry belongs to the primary one. "
+    f"Write it there, or enable the feature gate {SHARED_EXPORTS}"
+)
 WILDCARD = "*"
 NEVER_EXPORTED = frozenset((ServiceRef("consul"),))
-"""Services that a wildcard does not cover."""
+"""Services that no entry exports, by name or by a wildcard."""
 
 Exports = dict[ServiceRef, frozenset[ServiceConsumer]]
 """The consumers of each exported service."""
@@ -34,16 +39,19 @@ def without_namespaces(entry: ExportedServicesConfigEntry | None) -> ExportedSer
 
 
 def consuming_peers(entry: ExportedServicesConfigEntry | None, service: ServiceRef) -> set[str]:
-    """Return the peers that may use a service."""
-    name, namespace, has_wildcard = service.name, service.namespace, service not in NEVER_EXPORTED
-    return {
-        consumer.peer
-        for exported in (entry.services if entry is not None else None) or ()
-        if (exported.name == name and stored(exported.namespace) == namespace)
-        or (exported.name == WILDCARD and has_wildcard and stored(exported.namespace) in (namespace, ANY_NAMESPACE))
-        for consumer in exported.consumers or ()
-        if consumer.peer
-    }
+    """Return the peers that may call a service: those of the most specific lines that cover it."""
+    if entry is None or service in NEVER_EXPORTED:
+        return set()
+    covering = [line for line in entry.services or () if line.name in (service.name, WILDCARD)]
+    for name, namespace in (
+        (service.name, service.namespace),
+        (WILDCARD, service.namespace),
+        (WILDCARD, ANY_NAMESPACE),
+    ):
+        lines = [line for line in covering if line.name == name and stored(line.namespace) == namespace]
+        if lines:
+            return {consumer.peer for line in lines for consumer in line.consumers or () if consumer.peer}
+    return set()
 
 
 def resolve_exports(
@@ -51,6 +59,7 @@ def resolve_exports(
 ) -> Exports:
     """Return the services that an entry exports, by namespace and name; with a `peer`, only the exports to it.
 
+    A peer discovers all of these, but can call only those for which it is among the `consuming_peers`.
     `find_services` returns those for which a wildcard stands in a namespace, or in all for "*".
     """
     exports: Exports = {}
@@ -58,12 +67,10 @@ def resolve_exports(
         namespace, consumers = stored(exported.namespace), frozenset(exported.consumers or ())
         if peer and ServiceConsumer(peer=peer) not in consumers:
             continue
-        if exported.name == WILDCARD:
-            services = [service for service in find_services(namespace) if service not in NEVER_EXPORTED]
-        else:
-            services = [ServiceRef(exported.name, namespace)]
+        services = find_services(namespace) if exported.name == WILDCARD else [ServiceRef(exported.name, namespace)]
         for service in services:
-            exports[service] = exports[service] | consumers if service in exports else consumers
+            if service not in NEVER_EXPORTED:
+                exports[service] = exports[service] | consumers if service in exports else consumers
     return {service: exports[service] for service in sorted(exports, key=attrgetter("namespace", "name"))}
 
 

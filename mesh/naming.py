@@ -325,7 +325,12 @@ def destination_sni(service: ServiceRef, address: str, datacenter: str, trust_do
 
 def peered_sni(service: ServiceRef, peer: str, trust_domain: str) -> str:
     """Return the server name that a peer uses for a service of this cluster; `peer` is our name for it."""
-    return f"{qualified_name(service)}.{peer}.external.{trust_domain}"
+    return qualified_name(service) + peered_sni_suffix(peer, trust_domain)
+
+
+def peered_sni_suffix(peer: str, trust_domain: str) -> str:
+    """Return the end of all server names that a peer uses for services of this cluster."""
+    return f".{peer}.external.{trust_domain}"
 
 
 def is_peered_sni(server_name: str, trust_domain: str) -> bool:

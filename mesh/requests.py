@@ -4,6 +4,7 @@ All parts are frozen and hashable: results computed from one (an encoded resourc
 itself, and every proxy whose snapshot has an equal part shares them.
 """
 
+from collections.abc import Iterable
 from typing import Protocol
 
 import msgspec
@@ -67,6 +68,17 @@ def header_match(condition: HeaderCondition) -> HeaderMatch:
         condition.regex,
         condition.invert,
     )
+
+
+def require_presence(headers: Iterable[HeaderMatch]) -> tuple[HeaderMatch, ...]:
+    """Return conditions whose inverted comparisons are met only by requests that have the header, as in Consul."""
+    result = []
+    for header in headers:
+        is_comparison = header.exact or header.prefix or header.suffix or header.regex or header.contains
+        if header.invert and is_comparison and not header.name.startswith(":"):  # Pseudo-headers are never absent.
+            result.append(HeaderMatch(header.name, present=True))
+        result.append(header)
+    return tuple(result)
 
 
 class QueryMatch(Part, frozen=True):

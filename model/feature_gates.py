@@ -16,10 +16,12 @@ class Feature(NamedTuple):
     """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""
 
 
+IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
 LOCALIZED_DNS: Final = "localized-dns"
 NAMESPACES: Final = "namespaces"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
+SHARED_EXPORTS: Final = "peering-shared-exports"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
@@ -36,7 +38,16 @@ FEATURES: Final = {
         can_be_disabled=False,
         is_default=False,
     ),
+    IMPORTS_FOR_WRITERS: Feature(
+        "A token that may write a service reads all imported services and nodes",
+        "peering",
+        is_default=False,
+        is_default_when_new=True,
+    ),
     PEERED_PORTS: Feature("Peers reach the named ports of exported services", "peering"),
+    SHARED_EXPORTS: Feature(
+        "A secondary datacenter uses the exported-services entry of the primary one", "peering", is_default=False
+    ),
     RESTRICT_PROXY_CODE: Feature(
         "Lua, Wasm and raw Envoy configuration need mesh:write for every proxy",
         "mesh",

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from agent.services.local_state import LocalState
+from mesh.snapshot.settings import find_bind_address
 from model.go.errors import format_address, split_address
 from model.kinds import CONNECT_PROXY
 from model.scoped_ids import ScopedID, check_key
@@ -119,7 +120,7 @@ class ExposedChecks:
         proxy = self._local.services.get(exposed.proxy_id) if exposed is not None else None
         if exposed is None or proxy is None or not self._is_served(exposed.proxy_id):
             return check
-        address = format_address(proxy.address or "127.0.0.1", exposed.port)
+        address = format_address(find_bind_address(proxy) or proxy.address or "127.0.0.1", exposed.port)
         if check.http:
             return msgspec.structs.replace(check, http=_AUTHORITY.sub(address, check.http, count=1))
         _, slash, service = check.grpc.partition("/")

@@ -150,6 +150,11 @@ def _resolve_caller(document: Document, source: Mapping[str, Any], namespace: st
     return WILDCARD if is_elsewhere and has_namespaces([document]) else name
 
 
+def is_of_other_mesh(reference: Reference) -> bool:
+    """Return whether a document is neither an entry nor a resource of consul-k8s."""
+    return reference.group not in (GROUP, NATIVE_GROUP)
+
+
 def has_namespaces(documents: Iterable[Document]) -> bool:
     """Return whether the entry of some documents may refer to other namespaces.
 

@@ -104,7 +104,7 @@ def compose_http_route(
     entry = HTTPRouteConfigEntry(
         kind=EntryKind.HTTP_ROUTE, name=name, parents=list(parents), rules=rules, **host_fields(hosts)
     )
-    ranks = [rank for rank, _, _ in ranked_matches(entry)]
+    ranks = [rank for rank, _, _ in ranked_matches(entry, like_consul=False)]
     yield msgspec.structs.replace(entry, ordered=ranks != sorted(ranks))
 
 

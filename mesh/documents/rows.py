@@ -22,7 +22,7 @@ DOCUMENTS, ENTRIES = "lictor/documents/", "lictor/entries/"
 """The key prefixes of documents and of records."""
 COMPLETE = "lictor/documents-complete"
 """The key of a row that exists while no change of documents is unfinished. It has the `TRANSLATION_VERSION`."""
-TRANSLATION_VERSION = "0.8"
+TRANSLATION_VERSION = "0.9"
 """The last release that changed the entries of stored documents; a new value makes the next change translate all."""
 
 

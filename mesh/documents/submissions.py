@@ -1,6 +1,6 @@
 """Parses submissions of documents, which are JSON. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -20,6 +20,7 @@ from mesh.documents.state import (
 )
 from mesh.documents.translation import is_supported, read_reference, translate, translated_annotations
 from mesh.entries.intentions import check_sources_unqualified
+from mesh.exports import ONLY_IN_PRIMARY
 from model.codec.wire import MAX_DEPTH, is_nested_deeper
 from model.errors import RpcError
 from model.kinds import EntryKind
@@ -97,14 +98,19 @@ class ParsedSubmission(NamedTuple):
     problems: Sequence[tuple[int, SubmissionProblem]]
 
 
-def parse_submission(raw: bytes) -> ParsedSubmission:
-    """Parse a submission. Raises ValueError with the reason."""
+def parse_submission(raw: bytes, may_export: Callable[[DocumentId], bool] = lambda _: True) -> ParsedSubmission:
+    """Parse a submission. Raises ValueError with the reason.
+
+    `may_export` returns whether a document of `exported-services` may be written or deleted.
+    """
     body = _decode(raw, SubmissionBody)
     if not (body.source == FILES or (body.source.startswith("kubernetes/") and body.source.isprintable())):
         raise ValueError('Source must be empty, or "kubernetes/" with the name of a cluster')
     if len(body.source) > 256 or len(body.owner) > 256:
         raise ValueError("Source and Owner may have 256 characters at most")
-    parser = _SubmissionParser(body)
+    parser = _SubmissionParser(body, may_export)
+    for entry in body.delete_makers_of:
+        parser.check_exports(-1, Reference(consul.NATIVE_GROUP, entry.kind, "", entry.name))
     for position, document in enumerate(body.documents):
         parser.add_document(position, _decode(document.document, object), document)
     for position, value in enumerate(body.delete, len(body.documents)):
@@ -120,8 +126,9 @@ def _decode(raw: bytes | msgspec.Raw, kind: type[T]) -> T:
 
 
 class _SubmissionParser:
-    def __init__(self, body: SubmissionBody) -> None:
+    def __init__(self, body: SubmissionBody, may_export: Callable[[DocumentId], bool]) -> None:
         self._body = body
+        self._may_export = may_export
         self._documents: dict[Reference, StoredDocument] = {}
         self._entries: dict[EntryKey, ConfigEntry] = {}
         self._removed: dict[Reference, StoredDocument] = {}
@@ -133,6 +140,14 @@ class _SubmissionParser:
     def _refuse(self, position: int, reference: Reference | None, reason: str) -> None:
         about = (self._body.source, reference) if reference is not None else None
         self._problems.append((position, SubmissionProblem(about, "", reason, refused=True)))
+
+    def check_exports(self, position: int, reference: Reference) -> bool:
+        """Refuse a document of `exported-services` that may not be changed; returns whether it is acceptable."""
+        is_export = reference.kind in ("ExportedServices", EntryKind.EXPORTED_SERVICES)
+        if is_export and not self._may_export((self._body.source, reference)):
+            self._refuse(position, reference, f"is refused: {ONLY_IN_PRIMARY}")
+            return False
+        return True
 
     def _read_reference(self, position: int, value: Any) -> Reference | None:
         """Return the reference of a document; None for one that cannot be stored."""
@@ -156,7 +171,7 @@ class _SubmissionParser:
     def add_document(self, position: int, value: Any, submitted: SubmittedDocument) -> None:
         """Add a document, or a native entry."""
         reference = self._read_reference(position, value)
-        if reference is None:
+        if reference is None or not self.check_exports(position, reference):
             return
         if (self._body.source, reference) in self._positions:
             self._refuse(position, reference, "is defined more than once")
@@ -189,6 +204,8 @@ class _SubmissionParser:
         reference = read_reference(value)
         if reference is None:
             self._read_reference(position, value)
+            return
+        if not self.check_exports(position, reference):
             return
         if reference.group == consul.NATIVE_GROUP and NAMESPACES_IN_JSON.get() and consul.names_other_namespace(value):
             self._refuse(position, reference, f"is not valid: {consul.ONLY_IN_DEFAULT}")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import msgspec
 
 from mesh.chains import declared_protocol
-from mesh.documents.consul import GROUP, NATIVE_GROUP
+from mesh.documents.consul import is_of_other_mesh
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft, SharedState
 from mesh.snapshot.calls.limits import UNLIMITED
@@ -50,7 +50,7 @@ class Timeouts:
             if _is_istio(document) and key not in parts and key not in self._state.baseline.entries:
                 self._draft.add(document, ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service))
         for key, part in list(parts.items()):
-            documents = [item for item in part.documents if item.reference.group not in (GROUP, NATIVE_GROUP)]
+            documents = [item for item in part.documents if is_of_other_mesh(item.reference)]
             if not documents or not isinstance(part.entry, _Routes):
                 continue
             is_istio = all(map(_is_istio, documents))

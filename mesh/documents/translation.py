@@ -4,6 +4,7 @@ import logging
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from mesh.dialects import with_kubernetes_dialect
 from mesh.documents import consul, kubernetes, smi
 from mesh.documents.compat.enforcement import Enforcement
 from mesh.documents.compat.kinds import KINDS as OLDER_KINDS
@@ -265,6 +266,8 @@ def _finish_entry(part: DraftEntry, state: SharedState) -> Entry | None:
             document.refuse("", f"{what}: {error.text}").report()
         return None
     documents = part.documents
+    if any(consul.is_of_other_mesh(item.reference) for item in documents):
+        entry = with_kubernetes_dialect(entry)
     return Entry(
         entry,
         tuple(item.reference for item in documents),

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.entries.api_gateways import hosts_of
 from mesh.entries.gateway_tokens import accepted_tokens
 from mesh.explain.authorization import check_tokens
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
@@ -13,11 +12,11 @@ from mesh.explain.policies import check_gateway
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain, tcp_branches
 from mesh.explain.timeouts import report_route_timeouts, report_timeout
-from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
+from mesh.gateways.hosts import ANY, most_specific_listener
 from mesh.policies.rules import jwt_requirements
 from mesh.requests import RequestMatch
 from mesh.snapshot.endpoints import endpoints_of
-from mesh.snapshot.gateway_routes import Rank, ranked_matches
+from mesh.snapshot.gateway_routes import Rank, group_by_host, has_consul_order, ranked_matches
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.namespaces import Stored, resolve
@@ -104,11 +103,12 @@ def _list_paths(
         for route in routes[:1] if listener.protocol in ("tcp", "udp") else routes:
             if isinstance(route, TCPRouteConfigEntry):
                 yield _GatewayPath(listener, route.services or (), route.namespace)
-                continue
-            for host in common_hosts(own_host, hosts_of(route)):
-                if most_specific_listener(host, neighbours) == own_host:
-                    for rank, match, rule in ranked_matches(route):
-                        yield _GatewayPath(listener, rule.services or (), route.namespace, rule, match, host, rank)
+        http_routes = (route for route in routes if isinstance(route, HTTPRouteConfigEntry))
+        for host, of_host in group_by_host(http_routes, own_host, neighbours).items():
+            like_consul = has_consul_order(of_host)
+            for route in of_host:
+                for rank, match, rule in ranked_matches(route, like_consul):
+                    yield _GatewayPath(listener, rule.services or (), route.namespace, rule, match, host, rank)
 
 
 def _names_leading_to(destination: ServiceRef, ways: Sequence[_GatewayPath], cluster: Cluster) -> set[ServiceRef]:

@@ -72,7 +72,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     if numbers := ", ".join(map(str, sorted(dialed_routes(start)))):
         findings.note("other-ports", f"This does not apply to calls to port {numbers}, which have routes of their own")
     routes = start.routes or []
-    route_matches = [_route_match(route) for route in routes]
+    route_matches = [request_match(route) for route in routes]
     for number, later in enumerate(route_matches[:-1]):  # The last one is added by the compiler.
         earlier = next(
             (earlier_match for earlier_match in route_matches[:number] if covers(earlier_match, later)), None
@@ -84,7 +84,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
         for route, match in zip(routes, route_matches, strict=True):
             if matches(match, call.request):
                 findings.note("route-taken", f"The request uses the route for {describe_match(match)}")
-                destination = _destination_of(route)
+                destination = route.destination
                 if is_aborted(destination.fault, "requests of this route", findings) or _ends_at_proxy(route, findings):
                     return []
                 routed_request = apply_route(call.request, match, destination)
@@ -99,7 +99,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
         if any(covers(earlier_match, match) for earlier_match in route_matches[:number]):
             continue
         description = f"requests with {describe_match(match)}" if _has_conditions(match) else "others"
-        if is_aborted(_destination_of(route).fault, description, aborted):
+        if is_aborted(route.destination.fault, description, aborted):
             continue
         local = _local_response(route)
         if local is None:
@@ -145,13 +145,9 @@ def is_aborted(fault: HTTPFault | None, description: str, findings: Findings) ->
     return is_total
 
 
-def _destination_of(route: DiscoveryRoute) -> ServiceRouteDestination:
-    return (route.definition and route.definition.destination) or ServiceRouteDestination()
-
-
 def _local_response(route: DiscoveryRoute) -> ServiceRouteDestination | None:
     """Return the destination of a route if the caller's own proxy responds; None where it leads to a service."""
-    destination = _destination_of(route)
+    destination = route.destination
     return destination if destination.responds_directly else None
 
 
@@ -170,12 +166,6 @@ def _ends_at_proxy(route: DiscoveryRoute, findings: Findings) -> bool:
     return True
 
 
-def _route_match(route: DiscoveryRoute) -> RequestMatch:
-    definition = route.definition
-    match = definition.match if definition is not None else None
-    return request_match(match.http if match is not None else None)
-
-
 def _has_conditions(match: RequestMatch) -> bool:
     return match != RequestMatch(path_prefix="/")
 
@@ -184,7 +174,7 @@ def _route_branches(
     chain: CompiledDiscoveryChain, route: DiscoveryRoute, description: str, findings: Findings
 ) -> list[Branch]:
     """Return the branches below a route, with its own number of retries, and report its timeouts."""
-    destination = _destination_of(route)
+    destination = route.destination
     policy = retry_policy(destination)
     retries = RETRIES if policy is None else policy.attempts
     timeout = report_route_timeouts(chain, route.next_node, destination, description, findings)

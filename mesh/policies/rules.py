@@ -10,7 +10,7 @@ from mesh.policies.authorization import AttributeMatch, Authorization, Permissio
 from mesh.policies.conditions import PATH, parse_key
 from mesh.policies.paths import normalized_forms
 from mesh.policies.selection import EDGE_KINDS, Policies, allows_by_default, default_action
-from mesh.requests import JwtRequirement, RequestMatch, header_match
+from mesh.requests import JwtRequirement, RequestMatch, header_match, require_presence
 from mesh.services.labels import CONTAINER_PORTS
 from model.budget import charge
 from model.namespaces import spelled
@@ -103,6 +103,10 @@ def _permission(permission: IntentionPermission) -> Permission:
     http = permission.http
     if http is None:
         return Permission(permission.action, jwt=jwt_requirements(permission.jwt))
+    headers = tuple(
+        msgspec.structs.replace(header_match(header), contains=header.contains, ignores_case=header.ignore_case)
+        for header in http.header or ()
+    )
     return Permission(
         permission.action,
         RequestMatch(
@@ -110,10 +114,8 @@ def _permission(permission: IntentionPermission) -> Permission:
             path_prefix=http.path_prefix,
             path_regex=http.path_regex,
             methods=tuple(http.methods or ()),
-            headers=tuple(
-                msgspec.structs.replace(header_match(header), contains=header.contains, ignores_case=header.ignore_case)
-                for header in http.header or ()
-            ),
+            # Leaving a header out neither gains an allowance nor escapes a denial.
+            headers=require_presence(headers) if permission.action == "allow" else headers,
         ),
         jwt_requirements(permission.jwt),
     )

@@ -7,7 +7,7 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
-from mesh.entries.api_gateways import has_own_certificate, hosts_of
+from mesh.entries.api_gateways import has_own_certificate
 from mesh.entries.gateway_tokens import accepted_tokens
 from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.headers import DEFAULT_HEADERS_KB
@@ -17,7 +17,14 @@ from mesh.snapshot.authorization import compose_provider
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import MAX_WEIGHT
-from mesh.snapshot.gateway_routes import Rank, RouteComposer, ranked_matches, resolve_claims
+from mesh.snapshot.gateway_routes import (
+    Rank,
+    RouteComposer,
+    group_by_host,
+    has_consul_order,
+    ranked_matches,
+    resolve_claims,
+)
 from mesh.snapshot.gateway_tls import PortChains, add_key_pair
 from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
 from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, RouteTable, TcpProxy, UdpListener
@@ -175,23 +182,29 @@ class _Port:
     def _virtual_hosts(self, listener: APIGatewayListener, bound: BoundAPIGatewayListener) -> Iterator[VirtualHost]:
         """Yield the hosts of a listener with their routes; of those with equal conditions the oldest one applies."""
         listener_host = listener.hostname or ANY
-        by_host: dict[str, list[tuple[Rank, Route]]] = {}
-        for route in _bound_routes(self._draft, bound, HTTPRouteConfigEntry):
-            ranked = list(self._ranked_routes(listener, route))
-            for host in common_hosts(listener_host, hosts_of(route)):
-                if most_specific_listener(host, self._http_hosts) == listener_host:
-                    by_host.setdefault(host, []).extend(ranked)
+        by_host = group_by_host(
+            _bound_routes(self._draft, bound, HTTPRouteConfigEntry), listener_host, self._http_hosts
+        )
         if len(self._http_hosts) > 1 or not by_host:
             # Requests without a route here must not match those of a more general listener.
             by_host.setdefault(listener_host, [])
-        for host, ranked in by_host.items():
+        composed: dict[tuple[str, str, bool], list[tuple[Rank, Route]]] = {}  # An entry may have many hosts.
+        for host, entries in by_host.items():
+            like_consul, ranked = has_consul_order(entries), []
+            for entry in entries:
+                key = entry.namespace, entry.name, like_consul
+                if key not in composed:
+                    composed[key] = list(self._ranked_routes(listener, entry, like_consul))
+                ranked += composed[key]
             routes = (route for _, route in sorted(ranked, key=lambda item: item[0]))
             yield VirtualHost(host, (host,), tuple(pin_shares(routes)))
 
-    def _ranked_routes(self, listener: APIGatewayListener, entry: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, Route]]:
+    def _ranked_routes(
+        self, listener: APIGatewayListener, entry: HTTPRouteConfigEntry, like_consul: bool
+    ) -> Iterator[tuple[Rank, Route]]:
         providers = sorted({name for policy in self._draft.policies for name in policy.jwt_providers or ()})
         name = qualified(entry.name, entry.namespace)
-        for rank, match, rule in ranked_matches(entry):
+        for rank, match, rule in ranked_matches(entry, like_consul):
             tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, rule))))
             # Requests that need a token must never fall through to a later route, which may need none.
             route = self._composer.route(rule, entry.namespace, self._port) or (_UNAVAILABLE if tokens else None)

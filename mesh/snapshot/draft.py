@@ -346,6 +346,11 @@ class Draft:
         return "::" if ":" in self.registration.node_address + self.service.proxy.local_service_address else "0.0.0.0"
 
     @property
+    def inbound_address(self) -> str:
+        """The address at which a sidecar listens for calls from the mesh, and for its exposed paths."""
+        return self.settings.string("bind_address") or self.bind_address
+
+    @property
     def mesh(self) -> MeshConfigEntry:
         """The settings of the whole mesh."""
         entry = self.require(dependency := Entry(EntryKind.MESH, "mesh", self.datacenter))

@@ -17,6 +17,7 @@ from mesh.snapshot.parts import (
     RouteTable,
     TlsVersions,
 )
+from mesh.snapshot.settings import find_bind_address
 from model.structs.catalog import ExposePath
 
 _HTTP2 = ("http2", "grpc")
@@ -67,15 +68,15 @@ def _add_listener(
 ) -> None:
     table = naming.exposed_routes(path.path, path.listener_port)
     draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),))
-    name = naming.exposed_listener(path.path, draft.bind_address, path.listener_port)
+    name = naming.exposed_listener(path.path, draft.inbound_address, path.listener_port)
     sources = _agent_addresses(draft) if path.parsed_from_check else ()
     chain = FilterChain(HttpProxy(table, protocol, probe=probe), table, sources=sources)
-    draft.listeners.append(Listener(name, draft.bind_address, path.listener_port, "inbound", (chain,)))
+    draft.listeners.append(Listener(name, draft.inbound_address, path.listener_port, "inbound", (chain,)))
 
 
 def _agent_addresses(draft: Draft) -> tuple[str, ...]:
     """Return the addresses from which this agent may connect; the proxy's own address is on the same host."""
-    host_addresses = (draft.registration.node_address, draft.service.address)
+    host_addresses = (draft.registration.node_address, draft.service.address, find_bind_address(draft.service))
     return (
         "127.0.0.0/8",
         "::1",

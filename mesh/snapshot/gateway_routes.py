@@ -1,14 +1,16 @@
 """The routes of an API gateway: its rules, their order, and the clusters of their services."""
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TypeVar
 
 import msgspec
 
 from mesh import requests
 from mesh.chains import L7_PROTOCOLS
-from mesh.entries.api_gateways import responds_locally
+from mesh.dialects import has_kubernetes_dialect
+from mesh.entries.api_gateways import hosts_of, responds_locally
+from mesh.gateways.hosts import common_hosts, most_specific_listener
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot.calls.extensions import scale_copies
 from mesh.snapshot.draft import Draft
@@ -34,6 +36,7 @@ from model.structs.api_gateway import (
     HTTPFilters,
     HTTPHeaderMatch,
     HTTPMatch,
+    HTTPPathMatch,
     HTTPQueryMatch,
     HTTPResponseFilters,
     HTTPRouteConfigEntry,
@@ -51,13 +54,38 @@ _Match = TypeVar("_Match", requests.HeaderMatch, requests.QueryMatch)
 Rank = tuple[int, ...]
 """A rule's priority: the matching rule with the lowest rank applies; among equals, the first."""
 _PORTS = {"http": 80, "https": 443}
+_EVERY_PATH = HTTPMatch(path=HTTPPathMatch("prefix", "/"))
 _NO_SERVICE = single_cluster_traffic(NO_CLUSTER, "http")
 
 
-def ranked_matches(route: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, requests.RequestMatch, HTTPRouteRule]]:
-    """Yield the conditions of a route, each with its rank and its rule."""
-    pairs = [(_request_match(match), rule) for rule in route.rules or () for match in rule.matches or (HTTPMatch(),)]
-    ranks: Iterable[Rank] = (_specificity(match) for match, _ in pairs)
+def group_by_host(
+    routes: Iterable[HTTPRouteConfigEntry], listener_host: str, port_hosts: Collection[str]
+) -> dict[str, list[HTTPRouteConfigEntry]]:
+    """Return the routes of a listener by the hosts that it serves; `port_hosts` are those of all at its port."""
+    by_host: dict[str, list[HTTPRouteConfigEntry]] = {}
+    for route in routes:
+        for host in common_hosts(listener_host, hosts_of(route)):
+            if most_specific_listener(host, port_hosts) == listener_host:
+                by_host.setdefault(host, []).append(route)
+    return by_host
+
+
+def has_consul_order(routes: Iterable[HTTPRouteConfigEntry]) -> bool:
+    """Return whether the routes of one host are ranked as in Consul; ranks of two dialects cannot be compared."""
+    return not any(map(has_kubernetes_dialect, routes))
+
+
+def ranked_matches(
+    route: HTTPRouteConfigEntry, like_consul: bool
+) -> Iterator[tuple[Rank, requests.RequestMatch, HTTPRouteRule]]:
+    """Yield the conditions of a route, each with its rank and its rule; see `has_consul_order`."""
+    written = [(match, rule) for rule in route.rules or () for match in rule.matches or (_EVERY_PATH,)]
+    pairs = [(_request_match(match), rule) for match, rule in written]
+    ranks: Iterable[Rank]
+    if like_consul:
+        ranks = (_consul_rank(match) for match, _ in written)
+    else:
+        ranks = (_specificity(match) for match, _ in pairs)
     if route.ordered:  # No rule may outrank an earlier one.
         ranks = itertools.accumulate(ranks, max)
     return ((rank, match, rule) for rank, (match, rule) in zip(ranks, pairs, strict=True))
@@ -203,8 +231,13 @@ def _merge_limits(first: IngressServiceConfig, second: IngressServiceConfig) -> 
     )
 
 
+def _consul_rank(match: HTTPMatch) -> Rank:
+    """Return a rank that is lowest for the longest path as it is written, then for most headers and parameters."""
+    return -len(match.path.value.encode(errors="replace")), -len(match.headers or ()), -len(match.query or ())
+
+
 def _specificity(match: requests.RequestMatch) -> Rank:
-    """Return a rank that is lowest for the most specific match."""
+    """Return a rank that is lowest for the most specific match, as the Gateway API defines that."""
     kind = 0 if match.path_exact else 1 if match.path_regex else 2
     return kind, -len(match.path_prefix or match.path_below), not match.methods, -len(match.headers), -len(match.query)
 
@@ -218,16 +251,13 @@ def _request_match(match: HTTPMatch) -> requests.RequestMatch:
         path_regex=value if kind == "regex" else "",
         ignores_case=match.path.case_insensitive,
         methods=(match.method,) if match.method else (),
-        headers=tuple(item for condition in match.headers or () for item in _header_matches(condition)),
+        headers=requests.require_presence(map(_header_match, match.headers or ())),
         query=tuple(_with_condition(requests.QueryMatch(condition.name), condition) for condition in match.query or ()),
     )
 
 
-def _header_matches(config: HTTPHeaderMatch) -> Iterable[requests.HeaderMatch]:
-    """Yield the conditions for a header. An inverted comparison is only met by requests that have the header."""
-    if config.invert and config.match != "present":
-        yield requests.HeaderMatch(config.name, present=True)
-    yield _with_condition(
+def _header_match(config: HTTPHeaderMatch) -> requests.HeaderMatch:
+    return _with_condition(
         requests.HeaderMatch(config.name, invert=config.invert, claim=tuple(config.claim or ())), config
     )
 

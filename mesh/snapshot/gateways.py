@@ -1,17 +1,18 @@
 """The snapshots of mesh gateways, which lead to other datacenters, and terminating ones, which lead out of the mesh."""
 
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh import naming
-from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways, without_namespaces
-from mesh.lookup import bind_lookup
+from mesh.exports import EXPORTS, uses_mesh_gateways, without_namespaces
+from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
+from mesh.peer_targets import calling_peers, find_dialed_service, find_peer_target
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
@@ -52,7 +53,9 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
+from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
+from model.namespaces import Stored
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
 from model.structs.config_entries import ClientAddressConfig, DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
@@ -68,6 +71,8 @@ def bind_addresses(draft: Draft) -> Iterator[tuple[str, str, int]]:
 def listener_addresses(draft: Draft) -> list[str]:
     """Return the addresses of a gateway whose configuration entry says at which ports it listens."""
     default = draft.settings.string("bind_address") or draft.bind_address
+    if is_unspecified(default) and not is_unspecified(draft.bind_address):
+        default = draft.bind_address  # What `proxy-defaults` means for sidecars must not open a gateway more widely.
     return list(dict.fromkeys(address for _, address, _ in _bindings(draft, default) if address))
 
 
@@ -147,33 +152,80 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
 def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
     """Add clusters for the services of this datacenter, under each name that callers request."""
     datacenter, namespaces = draft.datacenter, draft.every_namespace
+    entries = draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces))
     resolvers = {
         ServiceRef(entry.name, entry.namespace): entry
-        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces)) or ()
+        for entry in entries or ()
         if isinstance(entry, ServiceResolverConfigEntry)
     }
-    lookup = bind_lookup(lambda key: draft.require(Entry(key.kind, key.name, datacenter)))
-    exports = expand_exports(lookup(*EXPORTS), lookup)
-    if not draft.has_namespaces:
-        exports = without_namespaces(exports)
-    for reference in draft.require(Services(datacenter, namespace=namespaces)) or ():
+    services = draft.require(Services(datacenter, namespace=namespaces)) or ()
+    for reference in services:
         if reference in _NOT_IN_MESH:
             continue
-        service, namespace, resolver = reference.name, reference.namespace, resolvers.get(reference)
-        own_timeout = (resolver.connect_timeout / SECOND if resolver is not None else 0) or timeout
+        resolver = resolvers.get(reference)
         for subset, definition in _subsets(resolver):
-            dependency = Endpoints(
-                service, datacenter, filter=definition.filter, only_passing=definition.only_passing, namespace=namespace
-            )
-            endpoints = draft.instances(dependency).endpoints
+            endpoints = _subset_endpoints(draft, reference, definition)
             if endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
-            peers = sorted(consuming_peers(exports, reference)) if not subset else ()
-            for name in (
-                naming.service_sni(reference, datacenter, trust_domain, subset),
-                *(naming.peered_sni(reference, peer, trust_domain) for peer in peers),
-            ):
-                draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout, namespace=namespace), endpoints)
+            name = naming.service_sni(reference, datacenter, trust_domain, subset)
+            draft.add_cluster(_local_cluster(name, reference, resolver, timeout), endpoints)
+    if entries is not None:  # Without the resolvers, a peer's calls might reach the wrong instances.
+        _add_exported_clusters(draft, services, resolvers, trust_domain, timeout)
+
+
+def _add_exported_clusters(
+    draft: Draft,
+    services: Iterable[ServiceRef],
+    resolvers: Mapping[ServiceRef, ServiceResolverConfigEntry],
+    trust_domain: str,
+    timeout: float,
+) -> None:
+    """Add clusters for the calls of peers. An exported name may have only a resolver, and no instances."""
+    datacenter = draft.datacenter
+
+    def find(kind: str, name: str, namespace: Stored = "") -> Any:
+        if kind == EntryKind.SERVICE_RESOLVER:
+            return resolvers.get(ServiceRef(name, namespace))
+        return draft.require(Entry(kind, name, datacenter))
+
+    lookup: Lookup = find
+    exports = expand_exports(lookup(*EXPORTS), lookup)
+    if exports is None:
+        return
+    if not draft.has_namespaces:
+        exports, lookup = without_namespaces(exports), WithoutNamespaces(find)
+    for exported in dict.fromkeys((*services, *resolvers)):
+        target = find_peer_target(exported, lookup, datacenter)
+        peers = sorted(calling_peers(exports, exported, target))
+        if not peers:
+            continue
+        candidates = [_subset_endpoints(draft, target.service, subset) for subset in target.subsets]
+        endpoints = next((candidate for candidate in candidates if candidate != ()), ())
+        if endpoints == ():
+            continue
+        for dialed in dict.fromkeys((exported, find_dialed_service(exported, target, lookup, datacenter))):
+            for peer in peers:
+                name = naming.peered_sni(dialed, peer, trust_domain)
+                cluster = _local_cluster(name, target.service, resolvers.get(target.service), timeout)
+                draft.add_cluster(cluster, endpoints)
+
+
+def _subset_endpoints(draft: Draft, service: ServiceRef, subset: ServiceResolverSubset) -> tuple[Endpoint, ...] | None:
+    dependency = Endpoints(
+        service.name,
+        draft.datacenter,
+        filter=subset.filter,
+        only_passing=subset.only_passing,
+        namespace=service.namespace,
+    )
+    return draft.instances(dependency).endpoints
+
+
+def _local_cluster(
+    name: str, service: ServiceRef, resolver: ServiceResolverConfigEntry | None, timeout: float
+) -> Cluster:
+    own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
+    return Cluster(name, service.name, connect_timeout=own_timeout or timeout, namespace=service.namespace)
 
 
 def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] | None]]:

@@ -92,7 +92,7 @@ def listener_port(draft: Draft) -> int:
 
 def compose_listener(draft: Draft, chains: Sequence[FilterChain], is_redirected: bool) -> Listener:
     """Return the listener for calls from the mesh."""
-    address, port = draft.settings.string("bind_address") or draft.bind_address, listener_port(draft)
+    address, port = draft.inbound_address, listener_port(draft)
     return Listener(
         naming.listener_name(PUBLIC_LISTENER, address, port),
         address,

@@ -13,6 +13,8 @@ from mesh.proxy_code import UNPRIVILEGED
 from mesh.ranges import MAX_MILLISECONDS
 from mesh.services.pod_addresses import POD_ADDRESS
 from model.go.durations import SECOND, DurationError, parse_duration
+from model.go.ip import is_unspecified
+from model.structs.catalog import NodeService
 
 EXACT_BALANCE = "exact_balance"
 """The only mode for balancing connections across a proxy's threads."""
@@ -163,3 +165,9 @@ class Settings:
     def items(self) -> Mapping[str, Any]:
         """Return all settings, with keys lowercased and stripped of underscores."""
         return self._values
+
+
+def find_bind_address(sidecar: NodeService) -> str:
+    """Return the single address to which the setting `bind_address` confines a sidecar; "" if it does not."""
+    address = Settings(sidecar.proxy.config, "", lambda _: None).string("bind_address")
+    return "" if is_unspecified(address) else address

@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 import msgspec
 
 from mesh import naming
-from mesh.chains import L7_PROTOCOLS, dialed_routes, for_caller
+from mesh.chains import L7_PROTOCOLS, dialed_routes, for_caller, match_of
 from mesh.entries.direct_responses import authority_problem
 from mesh.extensions import own
 from mesh.localities import BY_LOCALITY
@@ -24,6 +24,7 @@ from mesh.requests import (
     UpstreamExtension,
     WeightedCluster,
     header_match,
+    require_presence,
 )
 from mesh.services.native import GRPC_ALPN
 from mesh.snapshot.calls.callers import OwnLocality
@@ -78,10 +79,7 @@ from model.structs.routing import (
     HTTPRedirect,
     LoadBalancer,
     ServiceResolverSubset,
-    ServiceRoute,
     ServiceRouteDestination,
-    ServiceRouteHTTPMatch,
-    ServiceRouteMatch,
 )
 from model.structs.routing import (
     HashPolicy as HashPolicyConfig,
@@ -254,7 +252,7 @@ class _ChainTranslator:
             routes = self._routes(start.routes or ())
             dialed = {number: (*self._routes(items), routes[-1]) for number, items in dialed_routes(start).items()}
             return Traffic(self._protocol, (), routes, dialed)
-        route = self._route(ServiceRoute(), self._chain.start_node)
+        route = self._route(DiscoveryRoute(next_node=self._chain.start_node))
         return Traffic(self._protocol, route.clusters, (route,), declared_protocol=self._chain.protocol)
 
     def _tcp_traffic(self) -> Traffic:
@@ -278,15 +276,14 @@ class _ChainTranslator:
         return self._clusters_behind(start.routes[-1].next_node if start.routes else self._chain.start_node)
 
     def _routes(self, routes: Iterable[DiscoveryRoute]) -> tuple[Route, ...]:
-        return tuple(pin_shares(self._route(item.definition or ServiceRoute(), item.next_node) for item in routes))
+        return tuple(pin_shares(map(self._route, routes)))
 
-    def _route(self, definition: ServiceRoute, next_key: str) -> Route:
-        destination = definition.destination or ServiceRouteDestination()
-        match = definition.match or ServiceRouteMatch()
+    def _route(self, route: DiscoveryRoute) -> Route:
+        destination, next_key = route.destination, route.next_node
         if destination.responds_directly:
             return Route(
                 clusters=(),
-                match=request_match(match.http),
+                match=request_match(route),
                 redirect=compose_redirect(destination.redirect) if destination.redirect is not None else None,
                 direct_response=compose_direct_response(destination.direct_response),
                 response_headers=header_changes(destination.response_headers),
@@ -296,7 +293,7 @@ class _ChainTranslator:
         balancer, has_no_default = self._nodes[next_key].load_balancer, _leads_to_declared(self._nodes, next_key)
         return Route(
             clusters=self._clusters_behind(next_key),
-            match=request_match(match.http),
+            match=request_match(route),
             prefix_rewrite=destination.prefix_rewrite,
             path_rewrite=destination.path_rewrite,
             regex_rewrite=compose_regex_rewrite(destination.regex_rewrite),
@@ -552,17 +549,22 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
 # Parts of entries
 
 
-def request_match(http: ServiceRouteHTTPMatch | None) -> RequestMatch:
+def request_match(route: DiscoveryRoute) -> RequestMatch:
     """Convert the conditions of a route; without any it matches every path."""
+    http = match_of(route.definition).http
     if http is None:
         return RequestMatch(path_prefix="/")
+    headers = tuple(header_match(condition) for condition in http.header or ())
+    may_refuse = route.destination.responds_directly or route.destination.fault is not None
+    if not route.has_kubernetes_dialect and not may_refuse:  # Leaving a header out must not escape a refusal.
+        headers = require_presence(headers)
     return RequestMatch(
         path_exact=http.path_exact,
         path_prefix=http.path_prefix or ("" if http.path_exact or http.path_regex else "/"),
         path_regex=http.path_regex,
         ignores_case=http.case_insensitive,
         methods=tuple(http.methods or ()),
-        headers=tuple(header_match(condition) for condition in http.header or ()),
+        headers=headers,
         query=tuple(
             QueryMatch(condition.name, condition.present, condition.exact, condition.regex)
             for condition in http.query_param or ()

@@ -157,6 +157,7 @@ class Upstreams:
             return None
         options = parse_upstream_options(settings)
         name = naming.service_sni(ServiceRef(upstream.destination_name), datacenter, self._trust_domain)
+        name = naming.cluster_variant(name, PREPARED_QUERY)  # A service may have the query's name.
         protocol = draft.protocol(settings.string("protocol"))
         service = ServiceRef(result.service, result.namespace)
         identity = naming.service_uri(service, result.datacenter, self._trust_domain)

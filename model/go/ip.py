@@ -35,3 +35,11 @@ def is_same_ip(first: str, second: str) -> bool:
         return True
     # IPv4 addresses are written in one way only.
     return (":" in first or ":" in second) and parse_ip(first) is not None and parse_ip(first) == parse_ip(second)
+
+
+def is_unspecified(address: str) -> bool:
+    """Return whether a string is an IP address that stands for all interfaces."""
+    try:
+        return bool(address) and ipaddress.ip_address(address).is_unspecified
+    except ValueError:
+        return False

@@ -244,6 +244,8 @@ class ConfigDocumentsRequest(Wire, frozen=True):
     body: bytes = b""
     token: Annotated[str, HIDDEN] = ""
     namespace: RequestNamespace = ""
+    refuses_exports: Annotated[bool, WIRE_OMIT] = False
+    """Set by a secondary datacenter that does not share the primary's `exported-services`."""
 
 
 class ConfigDocumentsResponse(Wire, frozen=True):

@@ -12,6 +12,7 @@ from model.structs.routing import (
     ServiceResolverFailoverPolicy,
     ServiceResolverSubset,
     ServiceRoute,
+    ServiceRouteDestination,
     ServiceSplit,
     TCPRoute,
 )
@@ -36,10 +37,16 @@ class DiscoveryResolver(Wire, frozen=True):
 
 
 class DiscoveryRoute(Wire, frozen=True):
-    """A route and the node that it leads to."""
+    """A route and the node that it leads to. `has_kubernetes_dialect` is about its router: see `mesh.dialects`."""
 
     definition: Annotated[ServiceRoute | None, OMIT] = None
     next_node: str = ""
+    has_kubernetes_dialect: Annotated[bool, OMIT, WIRE_OMIT] = False
+
+    @property
+    def destination(self) -> ServiceRouteDestination:
+        """The settings for the requests that match."""
+        return (self.definition and self.definition.destination) or ServiceRouteDestination()
 
 
 class DiscoverySplit(Wire, frozen=True):

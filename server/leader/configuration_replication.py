@@ -1,7 +1,8 @@
 """Replicates configuration entries, with intentions, from the primary datacenter; a task of the leader
 elsewhere.
 
-Writes are forwarded to the primary datacenter (`server.query.dispatch`), so its entries apply everywhere.
+Writes are forwarded to the primary datacenter (`server.query.dispatch`), so its entries apply everywhere. The
+exception is `exported-services`: a peer of this datacenter may be another cluster than the primary's peer of that name.
 """
 
 import asyncio
@@ -12,9 +13,11 @@ import msgspec
 
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
+from model.feature_gates import SHARED_EXPORTS
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.store.watches import Watch
+from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.config_rpc import (
     ConfigEntryListAllRequest,
     ConfigEntryRequest,
@@ -25,9 +28,11 @@ from rpc.long_poll import LongPoll, PollSettings
 from server.compat import own_entries
 from server.compat.older_servers import find_older_servers
 from server.endpoints.mesh.entry_changes import copy_entry
+from server.endpoints.operator.feature_gates import enable_by_default
 from server.query.context import Context
 from server.raft.errors import RaftError
 from server.state.config_entries import content_hash, entry_key
+from server.state.feature_gates import find_reason, is_enabled
 
 log = logging.getLogger("lictor.leader")
 
@@ -70,6 +75,8 @@ class ConfigurationReplication:
         self._was_partial = False
         self._knew_audit = self._knows_audit()
         """Whether the last request asked for intentions in audit mode."""
+        self._shared_exports = is_enabled(context.fsm.store, SHARED_EXPORTS)
+        """Whether `exported-services` was to be copied at the last request."""
 
     async def run(self) -> None:
         """Replicate until cancelled; returns at once in the primary datacenter."""
@@ -78,16 +85,17 @@ class ConfigurationReplication:
         long_poll = self.long_poll()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(long_poll.run())
-            await self._follow_namespaces(long_poll)
+            await self._follow_local_changes(long_poll)
 
-    async def _follow_namespaces(self, long_poll: LongPoll[int]) -> None:
-        """Replicate again when the namespaces here have changed, as entries wait for theirs, or the servers."""
+    async def _follow_local_changes(self, long_poll: LongPoll[int]) -> None:
+        """Replicate again after a change of the servers, of a gate, or of the namespaces, for which entries wait."""
         fsm = self._context.fsm
         _, known = fsm.store.namespaces.list_all()
         while True:
             watch = Watch()
             _, index = fsm.store.namespaces.list_all(watch)
-            if index == known and self._knew_audit == self._knows_audit():
+            has_same_gate = self._shared_exports == is_enabled(fsm.store, SHARED_EXPORTS, watch)
+            if index == known and has_same_gate and self._knew_audit == self._knows_audit():
                 await watch.wait(fsm.store.watches, POLL_SETTINGS.wait)
             else:
                 known = index
@@ -115,6 +123,7 @@ class ConfigurationReplication:
     def _request(self) -> ConfigEntryListAllRequest:
         context = self._context
         self._knew_audit = self._knows_audit()
+        self._shared_exports = is_enabled(context.fsm.store, SHARED_EXPORTS)
         self._namespaces_asked = context.fsm.store.namespaces.every
         return ConfigEntryListAllRequest(
             datacenter=context.primary_datacenter,
@@ -149,6 +158,8 @@ class ConfigurationReplication:
                 [entry for entry in entries if own_entries.key_of(entry) not in still_owned]
                 for entries in (local, remote)
             )
+        if not await self._shares_exports(local, remote):
+            remote = [entry for entry in remote if not isinstance(entry, ExportedServicesConfigEntry)]
         for change in diff_entries(local, remote):
             place = change.entry.namespace
             if change.op == "upsert" and place != ANY_NAMESPACE and not context.fsm.store.namespaces.is_writable(place):
@@ -159,3 +170,24 @@ class ConfigurationReplication:
             except RaftError as error:
                 raise RpcError(str(error)) from None
         return int(reply.index)
+
+    async def _shares_exports(self, local: list[Any], remote: list[Any]) -> bool:
+        """Return whether to copy `exported-services`. Raises RpcError.
+
+        Releases before 0.9 always copied it. If this datacenter has such a copy, and peers that may use it, the gate is
+        enabled, unless an operator has disabled it.
+        """
+        store = self._context.fsm.store
+        own, primary = (
+            [content_hash(entry) for entry in entries if isinstance(entry, ExportedServicesConfigEntry)]
+            for entries in (local, remote)
+        )
+        if own and store.peerings.list_all()[0] and find_reason(store, SHARED_EXPORTS) == "default-disabled":
+            if own != primary:
+                log.warning("removing exported-services; to use the primary's, enable the gate %s", SHARED_EXPORTS)
+                return False
+            try:
+                await enable_by_default(self._context, SHARED_EXPORTS)
+            except RaftError as error:
+                raise RpcError(str(error)) from None
+        return is_enabled(store, SHARED_EXPORTS)

@@ -10,11 +10,13 @@ from mesh import naming
 from mesh.exports import allowed_callers
 from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity
+from mesh.peer_targets import calling_peers, find_dialed_service, find_peer_target
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import PEERED_PORTS
+from model.filter import FilterError, compile_filter
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, ServiceKind
 from model.namespaces import Stored
 from model.store.watches import Watch
@@ -31,9 +33,10 @@ from model.structs.catalog import (
     ServiceConnect,
     ServiceRef,
 )
+from model.structs.routing import ServiceResolverSubset
 from server.endpoints.mesh.intentions import intentions_to
-from server.endpoints.operator.feature_gates import is_enabled
-from server.endpoints.peering.exports import PROXY_SUFFIX
+from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports
+from server.state.feature_gates import is_enabled
 from server.state.store import Store
 
 
@@ -57,33 +60,58 @@ def exported_service(
         _exported_instance(row)
         for row in catalog.with_checks(instance for instance in instances if not instance.service.kind)
     ]
-    proxies = catalog.with_checks(catalog.connect_instances(name, watch)[0])
-    if proxies:
-        status = min((_worst_status(row.checks or ()) for row in proxies), key=CHECK_STATUSES.index)
-        defaults = resolve_defaults(store.config_entries.lookup(watch), name, [], namespace=namespace).proxy_config
-        settings = Settings(defaults, name, lambda problem: None)  # Its own proxies report problems.
-        identity = naming.service_uri(service, datacenter, trust_domain)
-        ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
-        decisions, *namespace_decisions = _decide_callers(store, service, peer, default_allow, watch)
-        callers = allowed_callers(decisions)
-        meta = PeeringServiceMeta(
-            callers=PeeredCallers(list(callers)) if callers is not None else None,
-            decisions=decisions,
-            namespace_decisions=namespace_decisions or None,
-            ports=ports or None,
-            protocol=settings.string("protocol") or "tcp",
-            sni=[naming.peered_sni(service, peer, trust_domain)],
-            spiffe_id=[identity, GatewayIdentity(trust_domain, datacenter).uri],
-        )
-        gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
-        proxy_rows = [
-            _gateway_as_proxy(
-                row, service, meta, max(status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index)
-            )
-            for row in catalog.with_checks(gateways)
-        ]
-        return {name: rows, name + PROXY_SUFFIX: proxy_rows}
-    return {name: rows, name + PROXY_SUFFIX: []}
+    proxies = _exported_proxies(store, service, peer, datacenter, trust_domain, watch, default_allow)
+    return {name: rows, name + PROXY_SUFFIX: proxies}
+
+
+def _exported_proxies(
+    store: Store, exported: ServiceRef, peer: str, datacenter: str, trust_domain: str, watch: Watch, default_allow: bool
+) -> list[CheckServiceNode]:
+    """Return the mesh gateways as the proxies of a service, with the facts of the service that gets its calls."""
+    lookup = store.config_entries.lookup(watch)
+    target = find_peer_target(exported, lookup, datacenter)
+    service = target.service
+    catalog = store.catalog.within(service.namespace)
+    proxies = catalog.with_checks(catalog.connect_instances(service.name, watch)[0])
+    if not proxies:
+        return []
+    if service != exported and peer not in calling_peers(effective_exports(store, watch)[0], exported, target):
+        return []
+    defaults = resolve_defaults(lookup, service.name, [], namespace=service.namespace).proxy_config
+    settings = Settings(defaults, service.name, lambda problem: None)  # Its own proxies report problems.
+    ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
+    decisions, *namespace_decisions = _decide_callers(store, service, peer, default_allow, watch)
+    callers = allowed_callers(decisions)
+    meta = PeeringServiceMeta(
+        callers=PeeredCallers(list(callers)) if callers is not None else None,
+        decisions=decisions,
+        namespace_decisions=namespace_decisions or None,
+        ports=ports or None,
+        protocol=settings.string("protocol") or "tcp",
+        sni=[naming.peered_sni(find_dialed_service(exported, target, lookup, datacenter), peer, trust_domain)],
+        spiffe_id=[
+            naming.service_uri(service, datacenter, trust_domain),
+            GatewayIdentity(trust_domain, datacenter).uri,
+        ],
+    )
+    statuses = (status for subset in target.subsets for status in _statuses_in(subset, proxies))
+    best = min(statuses, key=CHECK_STATUSES.index, default=CRITICAL)
+    gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
+    return [
+        _gateway_as_proxy(row, exported, meta, max(best, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
+        for row in catalog.with_checks(gateways)
+    ]
+
+
+def _statuses_in(subset: ServiceResolverSubset, proxies: Sequence[CheckServiceNode]) -> set[str]:
+    """Return the statuses of the proxies in a subset; an invalid filter selects none."""
+    if subset.filter:
+        try:
+            proxies = list(filter(compile_filter(subset.filter, CheckServiceNode), proxies))
+        except FilterError:
+            return set()
+    statuses = {_worst_status(row.checks or ()) for row in proxies}
+    return statuses & {PASSING} if subset.only_passing else statuses
 
 
 def _decide_callers(

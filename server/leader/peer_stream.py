@@ -335,6 +335,9 @@ class PeerStream:
         services = {
             stream_name(item, shares_namespaces): item for item in exported if shares_namespaces or not item.namespace
         }
+        # Under such a name, the peer gets our gateways. A wildcard also covers the sidecars, which would replace them.
+        for name in services.keys() & {name + PROXY_SUFFIX for name in services}:
+            del services[name]
         withheld = [stream_name(item, True) for item in exported if item.namespace and not shares_namespaces]
         if withheld:
             log.warning(

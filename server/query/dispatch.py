@@ -9,6 +9,7 @@ import msgspec
 
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
+from mesh.exports import ONLY_IN_PRIMARY
 from model.codec.wire import Wire
 from model.errors import (
     FORWARDED,
@@ -21,11 +22,14 @@ from model.errors import (
     UnknownMethod,
     WriteFailed,
 )
+from model.feature_gates import SHARED_EXPORTS
 from model.load import USAGE
 from model.metrics import METRICS
 from model.namespaces import Stored
 from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
 from model.structs.base import Query
+from model.structs.config_entries import ExportedServicesConfigEntry
+from model.structs.config_rpc import ConfigDocumentsRequest, ConfigEntryRequest
 from model.structs.traffic import TrafficReply
 from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
@@ -38,6 +42,7 @@ from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
 from server.query.routing import AT_FOLLOWER, CONFIRMED, FORWARD, ReadRoute, route_read
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
+from server.state.feature_gates import is_enabled
 
 _WRITE_TIMES = {
     method: METRICS.sample(name)
@@ -134,9 +139,8 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
         raise ConnectDisabled()
     if method in _PRIMARY_CONFIG_METHODS and context.primary_datacenter != context.datacenter:
         primary = context.primary_datacenter
-        return await _forward_to_datacenter(
-            context, primary, method, msgspec.structs.replace(args, datacenter=primary), passed
-        )
+        args = msgspec.structs.replace(_protect_exports(context, args), datacenter=primary)
+        return await _forward_to_datacenter(context, primary, method, args, passed)
     if context.acl.remote_tokens is not None:
         if _is_for_primary(context, method, args):
             primary = context.acl.settings.primary_datacenter
@@ -190,6 +194,17 @@ _PRIMARY_CONFIG_METHODS = frozenset(
 _PRIMARY_ACL_METHODS = frozenset(
     ("ACL.BootstrapTokens", "ACL.PolicySet", "ACL.PolicyDelete", "ACL.RoleSet", "ACL.RoleDelete")
 )
+
+
+def _protect_exports(context: Dispatcher, args: Wire) -> Wire:
+    """Keep a secondary datacenter's write from changing what the primary one exports. Raises RpcError."""
+    if is_enabled(context.fsm.store, SHARED_EXPORTS):
+        return args
+    if isinstance(args, ConfigEntryRequest) and isinstance(args.entry, ExportedServicesConfigEntry):
+        raise RpcError(ONLY_IN_PRIMARY)
+    if isinstance(args, ConfigDocumentsRequest):  # Only the primary datacenter parses them.
+        return msgspec.structs.replace(args, refuses_exports=True)
+    return args
 
 
 def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:

@@ -25,6 +25,7 @@ from model.structs.config_rpc import ServiceConfigResponse
 from model.structs.coordinate import estimate_round_trip
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
+from server.query.imported_rows import rights_for_peer
 from server.state.catalog_tables import CatalogTables, Instance
 from server.state.store import Store
 
@@ -67,7 +68,7 @@ class Selection(NamedTuple):
             rows = self.convert(rows)
         if self.kind is not None:
             rows = _apply_filter(self.expression, self.kind, rows)
-        if self.near.node and self.authz.node_read(self.near.node):
+        if self.near.node and self.authz.allowed("node", "read", self.near.node):
             rows = sort_by_distance(store, self.near, rows, [self.node_of(row) for row in rows])
         return self.reply(rows, hidden)
 
@@ -85,10 +86,13 @@ class CatalogArgs(Protocol):
     def peer_name(self) -> str: ...
 
 
-def open_catalog(context: Context, args: CatalogArgs, may_be_any: bool = True) -> tuple[CatalogTables, Authorizer]:
-    """Return the tables that a read is about, and the caller's permissions in their namespace. Raises RpcError."""
+def open_catalog(
+    context: Context, args: CatalogArgs, watch: Watch | None, may_be_any: bool = True
+) -> tuple[CatalogTables, Authorizer]:
+    """Return the tables that a read is about, and the caller's permissions for their rows. Raises RpcError."""
     namespace, authz = scope(context, args, args.namespace, may_be_any)
-    return context.fsm.store.catalog.for_peer(args.peer_name).within(namespace), authz
+    store, peer = context.fsm.store, args.peer_name
+    return store.catalog.for_peer(peer).within(namespace), rights_for_peer(store, authz, peer, watch)
 
 
 def may_hide_services(catalog: CatalogTables, authz: Authorizer) -> bool:
@@ -141,7 +145,9 @@ def readable_lookup(lookup: Lookup, authz: Authorizer, own: Stored) -> Lookup:
     """Return a lookup that finds the entries of services outside the namespace `own` only if they may be read."""
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        is_readable = namespace == own or kind in SHARED_KINDS or authz.within(namespace).service_read(name)
+        is_readable = (
+            namespace == own or kind in SHARED_KINDS or authz.within(namespace).allowed("service", "read", name)
+        )
         return lookup(kind, name, namespace) if is_readable else None
 
     return lookup if authz.allows_all or isinstance(lookup, WithoutNamespaces) else find

@@ -101,10 +101,11 @@ async def test_each_ca_is_trusted_only_for_its_own_services(peers: Peers) -> Non
     assert let_in == [(one, one, one) for one in peers.authorities]
 
 
-async def test_a_peer_calls_a_service_by_the_server_name_with_its_namespace(peers: Peers) -> None:
+async def test_a_peer_calls_a_service_by_any_server_name_for_that_peer(peers: Peers) -> None:
     await peers.mesh.change_web(namespace="prod")
     assert await peers.open("east", peered_sni(ServiceRef("web", "prod"), "east", DOMAIN))
-    assert not await peers.open("east")
+    assert await peers.open("east", peered_sni(ServiceRef("alias"), "east", DOMAIN))
+    assert not await peers.open("east", peered_sni(ServiceRef("web", "prod"), "far-east", DOMAIN))
 
 
 async def test_a_peer_that_is_only_called_may_not_call(peers: Peers) -> None:

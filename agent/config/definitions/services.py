@@ -15,10 +15,11 @@ from mesh.naming import is_trust_domain
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import default_port, with_default_port
 from mesh.services.validation import service_problems
-from mesh.snapshot.settings import Settings
+from mesh.snapshot.settings import find_bind_address
 from model.errors import InvalidNamespace
 from model.go.durations import SECOND
 from model.go.errors import format_address
+from model.go.ip import is_unspecified
 from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
 from model.namespaces import NAMESPACES_IN_JSON, Stored, check_name, spelled, stored
@@ -105,7 +106,7 @@ def validate_meta(meta: dict[str, str] | None, kind: str = "") -> None:
 
 def validate_address(address: str) -> None:
     """Raise DefinitionError for a service address that the API rejects but files allow."""
-    if _is_unspecified(address):
+    if is_unspecified(address):
         raise DefinitionError("Invalid service address")
 
 
@@ -125,13 +126,6 @@ def validate_weights(weights: Weights | None) -> None:
         raise DefinitionError("Invalid Weights: Warning must be greater or equal than 0")
     if weights.passing > 65535 or weights.warning > 65535:
         raise DefinitionError("Invalid Weights: DNS Weight must be between 0 and 65535")
-
-
-def _is_unspecified(address: str) -> bool:
-    try:
-        return bool(address) and ipaddress.ip_address(address).is_unspecified
-    except ValueError:
-        return False
 
 
 def create_service_row(definition: ServiceDefinition) -> NodeService:
@@ -314,9 +308,7 @@ def _create_sidecar(
 def default_sidecar_checks(sidecar: NodeService) -> list[CheckType]:
     """Return the default checks of a sidecar: its port, and an alias of its service."""
     destination_id = sidecar.proxy.destination_service_id if sidecar.proxy is not None else ""
-    bind_address = Settings(sidecar.proxy.config, "", lambda _: None).string("bind_address")
-    own_address = "" if _is_unspecified(bind_address) else bind_address
-    host = sidecar.address or own_address or sidecar.proxy.local_service_address or "127.0.0.1"
+    host = sidecar.address or find_bind_address(sidecar) or sidecar.proxy.local_service_address or "127.0.0.1"
     address = format_address(host, sidecar.port)
     return [
         CheckType(name="Connect Sidecar Listening", tcp=address, interval=10 * SECOND),

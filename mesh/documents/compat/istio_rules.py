@@ -200,7 +200,13 @@ class _RuleBuilder:
             raise NeedsPolicy
         (name,) = _names(condition) or (":method",)
         headers = tuple(_header_matches(name, condition, self._may_overmatch(condition)))
-        return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
+        if condition.holds:
+            return [_Match(headers=(header,)) for header in headers]
+        if not self._allows or name.startswith(":") or headers[0].present:
+            return [_Match(headers=headers)]
+        # A permission that allows needs the header for an inverted comparison; Istio does not.
+        is_absent = IntentionHTTPHeaderPermission(name=name, present=True, invert=True)
+        return [_Match(headers=headers), _Match(headers=(is_absent,))]
 
     def _with_normalized_paths(self, condition: RuleCondition) -> RuleCondition:
         """Return a condition that also has the normalized forms of its paths, where that denies more."""

@@ -44,6 +44,7 @@ from server.endpoints.kv.session_checks import require_known_check
 from server.endpoints.mesh.gateways import connect_instances, services_behind
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
+from server.query.imported_rows import rights_for_imports
 from server.query.reads import Refusal
 from server.query.registry import local, read, write
 from server.query.selection import (
@@ -123,7 +124,7 @@ def _check_deregister_rights(store: Store, args: DeregisterRequest, namespace: S
             raise RpcError(f"Unknown check ID '{args.check_id}'")
         service_id = check.service_id
     if not service_id:
-        require_node_write(store, authz, args.node, "", is_removal=True)
+        require_node_write(store, authz, args.node, "")
         return
     instance = store.catalog.within(namespace).instance(args.node, service_id)
     if instance is None:
@@ -140,7 +141,7 @@ async def list_datacenters(context: Context, args: DatacentersRequest) -> list[s
 @read("Catalog.ListNodes")
 def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return all nodes."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     rows, index = catalog.list_nodes(watch)
     return Selection(
         authz,
@@ -158,7 +159,7 @@ def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 @read("Catalog.ListServices")
 def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return the service names with their tags."""
-    catalog, authz = open_catalog(context, args, may_be_any=False)
+    catalog, authz = open_catalog(context, args, watch, may_be_any=False)
 
     def reply(services: dict[str, list[str]], hidden: bool) -> IndexedServices:
         visible: dict[str, list[str] | None] = {name: list(tags) for name, tags in services.items()}
@@ -204,7 +205,7 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
 @read("Catalog.ServiceList")
 def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedServiceList:
     """Return the service names without tags."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     services, index = catalog.service_refs(watch)
     seen = [service for service in services if authz.within(service.namespace).service_read(service.name)]
     hidden = len(seen) < len(services) or may_hide_services(catalog, authz)
@@ -214,7 +215,7 @@ def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None)
 @read("Catalog.ServiceNodes")
 def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     """Return the instances of a service, or of its proxies."""
-    store, (catalog, authz) = context.fsm.store, open_catalog(context, args, may_be_any=not args.connect)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args, watch, may_be_any=not args.connect)
     if not args.service_name and not args.service_address:
         raise RpcError("Must provide service name")
     rows: list[Instance]
@@ -274,7 +275,7 @@ def _select_node_services(
     """Select the services of a node; `reply` also gets the node, the index and whether something is hidden."""
     if not args.node:
         raise RpcError("Must provide node")
-    store, (catalog, authz) = context.fsm.store, open_catalog(context, args)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args, watch)
     node, services, index = catalog.node_services(args.node, watch)
     if args.merge_central_config:
         index = max(index, central_defaults_index(store, catalog.namespace, services))
@@ -347,5 +348,8 @@ def gateway_services(context: Context, args: ServiceSpecificRequest, watch: Watc
 def virtual_ip(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> str:
     """Return the virtual address of a service, or ""."""
     namespace, authz = scope(context, args, args.namespace)
-    authz.require("service", "read", args.service_name)
+    if not args.peer_name:
+        authz.require("service", "read", args.service_name)
+    elif not rights_for_imports(context.fsm.store, authz, watch).service_read(args.service_name):
+        authz.require_every("service", "read")
     return context.fsm.store.virtual_ips.address(args.service_name, watch, args.peer_name, namespace)

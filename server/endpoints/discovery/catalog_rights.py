@@ -23,7 +23,7 @@ def stored_node_name(store: Store, name: str) -> str:
     return node.node if node is not None else name
 
 
-def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str, is_removal: bool = False) -> None:
+def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str) -> None:
     """Raise RpcError unless a token may write a node, and those that have its name or ID now.
 
     A failed node may be replaced without permission for it, as when its own agent restarts with a new name.
@@ -34,7 +34,7 @@ def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str,
     for stored in (store.catalog.node(name), *store.catalog.nodes_with_id(node_id)):
         if stored is None or stored.node == name:
             continue
-        is_renamed = not is_removal and bool(node_id) and stored.id.lower() == node_id.lower()
+        is_renamed = bool(node_id) and stored.id.lower() == node_id.lower()
         if (is_renamed and _has_failed(store, stored)) or authz.allowed("node", "write", stored.node):
             continue
         if authz.node_read(stored.node):

@@ -70,7 +70,7 @@ def _select_checks(
 @read("Health.ChecksInState")
 def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch | None) -> Selection:
     """Return the checks with a status, or all for "any"."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     checks, index = catalog.checks_in_state(args.state, watch)
     if args.node_meta_filters:  # Then a change of a node may change the result, too.
         index = max(index, catalog.list_nodes(watch)[1])
@@ -80,7 +80,7 @@ def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch |
 @read("Health.NodeChecks")
 def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a node and of its services."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     checks_and_index = catalog.node_checks(args.node, watch)
     return _select_checks(
         catalog, checks_and_index, args.filter, None, QuerySource(), authz, not authz.node_read(args.node)
@@ -90,7 +90,7 @@ def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None
 @read("Health.ServiceChecks")
 def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a service's instances."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     if not args.service_name:
         raise RpcError("Must provide service name")
     checks_and_index = catalog.service_checks(args.service_name, watch)
@@ -107,13 +107,13 @@ def service_nodes(
     """Return the instances of a service (or its proxies) with all their checks."""
     if not args.sameness_group:
         return _select_instances(context, args, watch)
-    open_catalog(context, args, may_be_any=False)  # Rights first, and each namespace would need its own member.
+    open_catalog(context, args, watch, may_be_any=False)  # Rights first, and each namespace would need its own member.
     return find_in_group(context.fsm.store, args, watch, lambda member: _select_instances(context, member, watch))
 
 
 def _select_instances(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Refusal:
     store = context.fsm.store
-    catalog, authz = open_catalog(context, args, may_be_any=not (args.ingress or args.connect))
+    catalog, authz = open_catalog(context, args, watch, may_be_any=not (args.ingress or args.connect))
     if not args.service_name:
         raise RpcError("Must provide service name")
     if (args.ingress or args.connect) and not authz.service_read(args.service_name):

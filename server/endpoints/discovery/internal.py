@@ -55,7 +55,7 @@ def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[N
 @read("Internal.NodeInfo")
 def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedNodeDump:
     """Return one node with its services and checks."""
-    catalog, authz = open_catalog(context, args)
+    catalog, authz = open_catalog(context, args, watch)
     node, _, index = catalog.node_services(args.node, watch)
     if not authz.node_read(node.node if node is not None else args.node):
         return IndexedNodeDump(index=index, results_filtered_by_acls=True)
@@ -93,7 +93,7 @@ def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) ->
 @read("Internal.ServiceDump")
 def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> Selection:
     """Return all instances, or those of one kind, with their nodes and checks."""
-    store, (catalog, authz) = context.fsm.store, open_catalog(context, args)
+    store, (catalog, authz) = context.fsm.store, open_catalog(context, args, watch)
     if args.use_service_kind:
         rows, index = catalog.instances_of_kind(args.service_kind, watch)
     else:
@@ -104,7 +104,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
         return catalog.with_checks(selected)
 
     def reply(seen: list[CheckServiceNode], hidden: bool) -> IndexedNodesWithGateways:
-        if args.use_service_kind:
+        if args.use_service_kind or args.peer_name:
             return IndexedNodesWithGateways(nodes=seen, index=index, results_filtered_by_acls=hidden)
         gateways: list[GatewayService] = []
         services = (row.service for row in seen if row.service and row.service.kind in LINKING_KINDS)

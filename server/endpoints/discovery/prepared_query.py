@@ -35,6 +35,7 @@ from server.endpoints.discovery.sameness import expand_query, lacks_groups_and_n
 from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
+from server.query.imported_rows import rights_for_peer
 from server.query.registry import follow_up, read, write
 from server.query.selection import sort_by_distance
 from server.query.writes import propose, serialize_writes
@@ -308,7 +309,8 @@ def _find_healthy(context: Context, service: ServiceQuery, authz: Authorizer) ->
     else:
         instances, _ = catalog.service_instances(service.service)
     rows = catalog.with_checks(instances)
-    seen = filter_visible(rows, authz.within(namespace))  # Before any other criterion; see `selection.py`.
+    rights = rights_for_peer(context.fsm.store, authz.within(namespace), service.peer, None)
+    seen = filter_visible(rows, rights)  # Before any other criterion; see `selection.py`.
     healthy = [row for row in seen if _matches(row, service)]
     random.Random(context.random()).shuffle(healthy)
     return healthy, len(seen) < len(rows)

@@ -20,8 +20,8 @@ from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import kind_of
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
-from server.endpoints.operator.feature_gates import is_enabled
 from server.query.authorizer import Authorizer
+from server.state.feature_gates import is_enabled
 from server.state.store import Store
 
 _SYNTHETIC_NODE = "synthetic-node"

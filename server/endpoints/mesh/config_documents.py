@@ -11,8 +11,8 @@ import msgspec
 from eventloop.imports import import_in_thread
 from eventloop.memory import release_gradually
 from mesh.documents.consul import ONLY_IN_DEFAULT
-from mesh.documents.rows import decode_generating_documents
-from mesh.documents.state import DocumentId, Outcome, Rejected, SubmissionProblem
+from mesh.documents.rows import decode_generating_documents, document_key
+from mesh.documents.state import FILES, DocumentId, Outcome, Rejected, SubmissionProblem
 from mesh.entries.plan import Change, format_entry, key_of
 from model.acl.authorizer import Access
 from model.compat.log_formats import LogFormat
@@ -85,7 +85,7 @@ async def _apply_documents(
     from mesh.documents.submissions import parse_submission
 
     try:
-        submitted = await asyncio.to_thread(parse_submission, args.body)
+        submitted = await asyncio.to_thread(parse_submission, args.body, partial(_may_export, context.fsm.store, args))
     except ValueError as error:
         raise RpcError(str(error)) from None
     if not submitted.body.dry_run:
@@ -167,6 +167,15 @@ def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Wat
     if is_foreign(namespace, authz):  # The flag must not tell what exists there.
         is_filtered = not _reads_all(authz, namespace)
     return IndexedConfigDocuments(documents=seen, index=index, results_filtered_by_acls=is_filtered)
+
+
+def _may_export(store: Store, args: ConfigDocumentsRequest, document: DocumentId) -> bool:
+    """Return whether a submission may change a document of `exported-services`.
+
+    A Kubernetes cluster keeps one that it has stored already: a refusal would prune it, and end the exports.
+    """
+    source, _ = document
+    return not args.refuses_exports or (source != FILES and bool(store.metadata.value(document_key(document))))
 
 
 def _is_refused(submitted: "ParsedSubmission", problems: Sequence[SubmissionProblem]) -> bool:

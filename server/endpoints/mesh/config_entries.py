@@ -44,6 +44,7 @@ from model.structs.config_rpc import (
 )
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
+from server.compat.dialects import restore_dialect
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
 from server.endpoints.mesh.entry_changes import write_entry
@@ -63,6 +64,7 @@ from server.query.registry import read, write
 from server.query.selection import Selection, readable_lookup
 from server.query.writes import confirm_leadership
 from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name, with_hash
+from server.state.store import Store
 
 
 @write("ConfigEntry.Apply")
@@ -181,7 +183,7 @@ def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> Config
     namespace, authz = _read_scope(context, args, _may_be_any(args.kind, args.name))
     require_read(authz, args.kind, args.name, namespace)
     entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch, namespace)
-    entry = next(iter(hide_audited([entry], args.knows_audit)), None)
+    entry = next(iter(hide_audited([restore_dialect(context.fsm.store, entry)], args.knows_audit)), None)
     return ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
 
 
@@ -216,7 +218,7 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
         hide_audited(entries, args.knows_audit),
         lambda entry: _can_read(authz, entry),
         lambda seen, hidden: IndexedConfigEntries(
-            kind=args.kind, entries=_for_reply(seen), index=index, results_filtered_by_acls=hidden
+            kind=args.kind, entries=_for_reply(context.fsm.store, seen), index=index, results_filtered_by_acls=hidden
         ),
         kind=ServiceConfigEntry,
         expression=args.filter,
@@ -224,10 +226,10 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
     )
 
 
-def _for_reply(entries: list[Any]) -> list[Any]:
+def _for_reply(store: Store, entries: list[Any]) -> list[Any]:
     """Return entries as a list shows them. One may have thousands of sources or routes."""
     charge_by_size(entries)
-    return list(map(with_hash, entries))
+    return [with_hash(restore_dialect(store, entry)) for entry in entries]
 
 
 _FILTERABLE_KIND = EntryKind.SERVICE_DEFAULTS
@@ -257,4 +259,6 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
     matches = hide_audited((entry for entry in entries if not kinds or kind_of(entry) in kinds), args.knows_audit)
     seen = [entry for entry in matches if _can_read(authz, entry)]
     hidden = len(seen) < len(matches) or _may_hide(authz, namespace, "")
-    return IndexedGenericConfigEntries(entries=_for_reply(seen), index=index, results_filtered_by_acls=hidden)
+    return IndexedGenericConfigEntries(
+        entries=_for_reply(context.fsm.store, seen), index=index, results_filtered_by_acls=hidden
+    )

@@ -10,6 +10,7 @@ from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
+from server.compat.dialects import restore_dialects
 from server.query.authorizer import scope
 from server.query.context import Context
 from server.query.registry import read
@@ -28,7 +29,7 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
     if not trust_domain:
         raise ConnectDisabled()
     entries, visited = store.config_entries, set[Stored]()
-    lookup = entries.lookup(watch, visited)
+    lookup = restore_dialects(store, entries.lookup(watch, visited))
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)
     datacenter = args.evaluate_in_datacenter or context.datacenter
     group = find_default_group(entries.list_kind(EntryKind.SAMENESS_GROUP, watch)[0])

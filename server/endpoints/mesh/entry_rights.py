@@ -7,6 +7,7 @@ Outside `default` they also need the permission for a service of their name, so 
 from typing import Any
 
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
+from mesh.exports import consuming_peers
 from mesh.policies.index import admits_plain_callers
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
@@ -24,8 +25,10 @@ from model.structs.api_gateway import (
 from model.structs.catalog import ServiceRef
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry, WorkloadSelector
 from server.endpoints.mesh.code_rights import authorize_entry_code
+from server.endpoints.peering.exports import effective_exports
 from server.query.authorizer import Authorizer
 from server.state.config_entries import entry_key, entry_name
 from server.state.store import Store
@@ -147,7 +150,30 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
             holders = store.config_entries.intentions_with_id(identifier)
             if holders and entry_key(entry) not in map(entry_key, holders):  # Writes by this ID would be diverted.
                 require_write(authz, holders[0])
+    if isinstance(entry, ServiceResolverConfigEntry):
+        _require_export(store, authz, entry)
     return authorize_entry_code(store, own, entry)
+
+
+def _require_export(store: Store, authz: Authorizer, resolver: ServiceResolverConfigEntry) -> None:
+    """Raise RpcError if a new redirect would let peers call a service that the token may neither write nor export."""
+    redirect, old = resolver.redirect, store.config_entries.rows.get(entry_key(resolver))
+    if redirect is None or redirect.peer or (old and old.redirect == redirect) or authz.allowed("mesh", "write"):
+        return
+    source = ServiceRef(resolver.name, resolver.namespace)
+    target = ServiceRef(redirect.service or source.name, store.namespaces.resolve(redirect.namespace, source.namespace))
+    if authz.within(target.namespace).allowed("service", "write", target.name):
+        return
+    exports, _ = effective_exports(store, None)
+    aliases = [
+        entry for entry in store.config_entries.leading_to(source) if isinstance(entry, ServiceResolverConfigEntry)
+    ]
+    names = (ServiceRef(entry.name, entry.namespace) for entry in (resolver, *aliases))
+    if {peer for name in names for peer in consuming_peers(exports, name)} - consuming_peers(exports, target):
+        raise PermissionDenied(
+            f'peers can call "{source}", so a redirect would export "{target}": '
+            "that needs 'service:write' on it, or 'mesh:write'"
+        )
 
 
 def require_destination(store: Store, authz: Authorizer, service: ServiceRef) -> None:

@@ -120,7 +120,7 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
     return Selection(
         authz,
         logic.intentions_of(hide_audited(entries, args.knows_audit)),
-        lambda intention: _can_read(authz, intention),
+        lambda intention: can_read_intention(authz, intention),
         lambda seen, hidden: IndexedIntentions(
             intentions=seen, index=index, data_origin="config", results_filtered_by_acls=hidden
         ),
@@ -130,7 +130,8 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
     )
 
 
-def _can_read(authz: Authorizer, intention: Intention) -> bool:
+def can_read_intention(authz: Authorizer, intention: Intention) -> bool:
+    """Return whether a token may read an intention."""
     return _can_read_sides(
         authz,
         logic.source_side(intention),
@@ -142,9 +143,9 @@ def _can_read(authz: Authorizer, intention: Intention) -> bool:
 def _can_read_sides(authz: Authorizer, source: ServiceRef, destination: ServiceRef, peer: str) -> bool:
     """Return whether a token may read an intention: permission for its source or its destination is enough.
 
-    A peer's namespace is not ours of the same name, so it opens nothing in another one.
+    A peer's service is not the local one of the same name, so only the destination counts for it.
     """
-    sides = (destination,) if peer and source.namespace != destination.namespace else (source, destination)
+    sides = (destination,) if peer else (source, destination)
     return any(authz.within(side.namespace).allowed("intention", "read", side.name) for side in sides)
 
 
@@ -183,7 +184,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches or (matches[0].audit and not args.knows_audit):
         raise IntentionNotFound()
-    if not _can_read(authz, matches[0]):
+    if not can_read_intention(authz, matches[0]):
         raise PermissionDenied()
     return IndexedIntentions(intentions=matches[:1], index=index)
 
@@ -259,7 +260,7 @@ def _visible_from(intentions: Iterable[Intention], source: ServiceRef, authz: Au
         for intention in intentions
         if intention.source_ns != ANY_NAMESPACE
         or stored(intention.destination_ns) in (source.namespace, ANY_NAMESPACE)
-        or _can_read(authz, intention)
+        or can_read_intention(authz, intention)
     ]
 
 
@@ -292,6 +293,8 @@ async def apply(context: Context, args: IntentionRequest) -> str:
         raise RpcError("missing intention")
     if args.intention.source_sameness_group:
         raise RpcError("SourceSamenessGroup field is not supported on this endpoint. Use config entries instead")
+    if args.intention.source_peer and args.op != "delete":  # It would be written for the local service of that name.
+        raise RpcError("SourcePeer field is not supported on this endpoint. Use config entries instead")
     store, authz = context.fsm.store, authorizer(context, args)
     source, destination = _resolve_sides(context, args, args.intention, args.intention.source_peer)
     intention = msgspec.structs.replace(

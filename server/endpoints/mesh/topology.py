@@ -33,9 +33,10 @@ from model.structs.catalog_rpc import (
 from model.structs.intentions import IndexedIntentions, IntentionQueryRequest
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import services_behind
-from server.endpoints.mesh.intentions import all_intentions, intentions_to
+from server.endpoints.mesh.intentions import all_intentions, can_read_intention, intentions_to
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
+from server.query.imported_rows import rights_for_imports
 from server.query.registry import read
 from server.state.store import Store
 
@@ -229,7 +230,8 @@ def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Wa
     """Return the services of peers for transparent proxies: all, in all namespaces, as only the peer's intentions
     decide who may call.
     """
-    store, authz = context.fsm.store, authorizer(context, args)
+    store = context.fsm.store
+    authz = rights_for_imports(store, authorizer(context, args), watch)
     names, index = store.virtual_ips.services_of_peers(watch)
     seen = [name for name in names if can_read(authz, name.service_name)]
     return IndexedPeeredServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(names))
@@ -298,4 +300,5 @@ def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Wat
         index = max(index, changed)
     if services:
         matches += intentions_to(store, EVERY_SERVICE, watch)[0]
-    return IndexedIntentions(intentions=sorted(matches, key=sort_key), index=index)
+    seen = sorted((intention for intention in matches if can_read_intention(authz, intention)), key=sort_key)
+    return IndexedIntentions(intentions=seen, index=index, results_filtered_by_acls=len(seen) < len(matches))

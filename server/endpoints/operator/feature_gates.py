@@ -1,8 +1,4 @@
-"""Operator: feature gates, the per-datacenter switches for individual features.
-
-The operators' settings are one row of the system metadata, which every release has in its log and snapshots. Only
-the gate of namespaces is not in that row: it shows whether they are enabled, whatever has enabled them.
-"""
+"""Operator: feature gates, the per-datacenter switches for individual features."""
 
 import json
 from typing import Final
@@ -29,43 +25,23 @@ from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
+from server.state.feature_gates import NEW_DEFAULTS, POLICY, find_reason, is_default, is_enabled, load_policy
 from server.state.store import Store
 
-POLICY: Final = "lictor-feature-gates"
-"""The key of the row: a JSON object from names to reasons, such as `operator-disabled`."""
-NEW_DEFAULTS: Final = "lictor-feature-defaults"
-"""The key of the row that lists the features enabled by default because the datacenter was bootstrapped with them."""
 MIN_VERSION: Final = "1.16.4"
 """The version that servers report; `require_current_servers` distinguishes releases."""
 
 
-def is_enabled(store: Store, name: str, watch: Watch | None = None) -> bool:
-    """Return whether a feature is enabled."""
-    return _find_reason(store, name, watch).endswith("enabled")
-
-
-def _find_reason(store: Store, name: str, watch: Watch | None = None) -> str:
-    if name == NAMESPACES:
-        store.namespaces.get("", watch)
-        return "operator-enabled" if store.namespaces.enabled else "default-disabled"
-    default = "default-enabled" if _is_default(store, name, watch) else "default-disabled"
-    return _load_policy(store, watch).get(name) or default
-
-
-def _is_default(store: Store, name: str, watch: Watch | None = None) -> bool:
-    return FEATURES[name].is_default or name in (store.metadata.value(NEW_DEFAULTS, watch) or "").split()
-
-
 async def set_new_defaults(context: Context) -> None:
     """Enable by default the features that are for new datacenters. Only the first leader calls it."""
-    names = " ".join(name for name, feature in FEATURES.items() if feature.is_default_when_new)
-    entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=names)
+    await enable_by_default(context, *(name for name, feature in FEATURES.items() if feature.is_default_when_new))
+
+
+async def enable_by_default(context: Context, *names: str) -> None:
+    """Enable features in this datacenter, unless an operator has disabled them. Raises RaftError."""
+    earlier = (context.fsm.store.metadata.value(NEW_DEFAULTS) or "").split()
+    entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=" ".join(dict.fromkeys((*earlier, *names))))
     await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
-
-
-def _load_policy(store: Store, watch: Watch | None = None) -> dict[str, str]:
-    policy: dict[str, str] = json.loads(store.metadata.value(POLICY, watch) or "{}")
-    return policy
 
 
 def _find_gate(store: Store, name: str) -> FeatureGate:
@@ -75,13 +51,13 @@ def _find_gate(store: Store, name: str) -> FeatureGate:
         raise RpcError(f'unknown feature gate "{name}"')
     row = store.metadata.rows.get(POLICY)
     index = row.modify_index if row is not None else 0
-    reason = _find_reason(store, name)
+    reason = find_reason(store, name)
     enabled = reason.endswith("enabled")
     return FeatureGate(
         name=name,
         stage=feature.stage,
         min_version=MIN_VERSION,
-        default_enabled=_is_default(store, name),
+        default_enabled=is_default(store, name),
         before_minimum_version="enabled" if feature.is_default else "disabled",
         description=feature.description,
         owner=feature.owner,
@@ -133,7 +109,7 @@ async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGate
         await enable_namespaces(context, args.token)
     elif gate.reason != reason:
         require_current_servers(context, "feature gates", LogFormat.RELEASE_0_3)
-        policy = json.dumps({**_load_policy(store), args.name: reason}, sort_keys=True)
+        policy = json.dumps({**load_policy(store), args.name: reason}, sort_keys=True)
         entry = SystemMetadataEntry(key=POLICY, value=policy)
         await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
     return FeatureGateSetResponse(applied=True, feature=_find_gate(context.fsm.store, args.name))

@@ -2,9 +2,11 @@
 
 import msgspec
 
-from mesh.exports import EXPORTS, Exports, exported_to, resolve_exports, without_namespaces
+from mesh.exports import EXPORTS, Exports, consuming_peers, exported_to, resolve_exports, without_namespaces
+from mesh.peer_targets import calling_peers, find_peer_target
 from mesh.sameness import expand_exports
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, Stored, stored
 from model.store import topics
 from model.store.watches import Watch
@@ -23,6 +25,7 @@ from model.structs.peering import (
     ResolvedExportedService,
     ServiceConsumers,
 )
+from model.structs.routing import ServiceResolverConfigEntry
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
@@ -50,7 +53,7 @@ def effective_exports(
     if store.namespaces.enabled and namespace != ANY_NAMESPACE:
         _, changed = store.namespaces.get(namespace, watch)
         own = [
-            msgspec.structs.replace(service, namespace=namespace)
+            service
             for service in entry.services or ()
             if stored(service.namespace) in (namespace, ANY_NAMESPACE) and store.namespaces.is_writable(namespace)
         ]
@@ -71,7 +74,7 @@ def list_exports(
     indexes = [index, store.catalog.service_names(watch)[1]]
 
     def find_services(namespace: Stored) -> list[ServiceRef]:
-        services, changed = _list_services(store, "", namespace, watch)
+        services, changed = _list_services(store, "", within if namespace == ANY_NAMESPACE else namespace, watch)
         indexes.append(changed)
         return [
             service for service in services if not (service.namespace and _is_being_deleted(store, service.namespace))
@@ -79,6 +82,24 @@ def list_exports(
 
     exports = resolve_exports(entry, find_services, peer)
     return exports, max(indexes)
+
+
+def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watch | None) -> tuple[set[str], int]:
+    """Return the peers that may call a service, by its name or by one that redirects to it, and the index."""
+    entries, namespace = store.config_entries, service.namespace
+    exports, index = effective_exports(store, watch, namespace)
+    if exports is None:
+        return set(), index
+    if watch is not None:
+        watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(EntryKind.SERVICE_RESOLVER)))
+    peers, visited = consuming_peers(exports, service), {namespace}
+    for entry in entries.leading_to(service):
+        if isinstance(entry, ServiceResolverConfigEntry) and entry.namespace == namespace:
+            alias = ServiceRef(entry.name, namespace)
+            target = find_peer_target(alias, entries.lookup(watch, visited), datacenter)
+            if target.service == service:
+                peers |= calling_peers(exports, alias, target)
+    return peers, max(index, entries.index_in(*visited))
 
 
 def _is_being_deleted(store: Store, namespace: Stored) -> bool:

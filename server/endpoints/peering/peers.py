@@ -10,7 +10,7 @@ import ssl
 import msgspec
 
 from mesh import naming
-from mesh.exports import consuming_peers, uses_mesh_gateways
+from mesh.exports import uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
 from mesh.services.metadata import pairs_problem
@@ -50,7 +50,7 @@ from model.structs.peering import (
 from rpc.contexts import trusting_context
 from rpc.grpc import client
 from rpc.grpc.status import CallError
-from server.endpoints.peering.exports import effective_exports
+from server.endpoints.peering.exports import find_callers
 from server.peering_port import EXCHANGE
 from server.query.authorizer import authorizer, scope
 from server.query.context import Context
@@ -153,8 +153,7 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
     if args.name:
-        entry, exports_index = effective_exports(store, watch, namespace)
-        consumers = consuming_peers(entry, ServiceRef(args.name, namespace))
+        consumers, exports_index = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
         bundles = [bundle for bundle in bundles if bundle.peer_name in consumers]
         index = max(index, exports_index)
     return IndexedTrustBundles(bundles=bundles, index=index)

@@ -435,7 +435,7 @@ def test_servers_translate_documents_as_the_controller_does() -> None:
         key: msgspec.structs.replace(entry, meta=None, create_index=0, modify_index=0)
         for key, entry in cluster.entries.items()
     }
-    assert found == {one.key: one.entry for one in here.entries}
+    assert found == {one.key: msgspec.structs.replace(one.entry, meta=None) for one in here.entries}
     assert found["service-splitter", "own", ""].splits[0].service == "first", "the older route counts"
 
 

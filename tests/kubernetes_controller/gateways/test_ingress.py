@@ -13,7 +13,7 @@ from kubernetes_controller.gateways.ingress.hosts import SHARED_HOSTS
 from kubernetes_controller.gateways.objects import CONTROLLER
 from mesh.entries.api_gateways import hosts_of
 from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
-from mesh.snapshot.gateway_routes import ranked_matches
+from mesh.snapshot.gateway_routes import has_consul_order, ranked_matches
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
 
 Object = dict[str, Any]
@@ -61,7 +61,7 @@ def ask(synced: Synced, url: str) -> str:
     for route in synced.entries("http-route"):
         if any(parent.section_name == listeners[name].name for parent in route.parents):
             for common in common_hosts(name, hosts_of(route)):
-                by_host.setdefault(common, []).extend(ranked_matches(route))
+                by_host.setdefault(common, []).extend(ranked_matches(route, has_consul_order([route])))
     for _, match, rule in sorted(by_host.get(most_specific_listener(host, by_host), ()), key=lambda item: item[0]):
         is_below = match.path_below and f"{path}/".startswith(f"{match.path_below.rstrip('/')}/")
         has_path = is_below or path == match.path_exact or re.fullmatch(match.path_regex, path)

@@ -220,7 +220,7 @@ async def test_a_prepared_query_leads_to_the_identity_of_its_services_namespace(
     await world.server.call_wire("PreparedQuery.Apply", {"Datacenter": "dc1", "Op": "create", "Query": query})
     upstreams = [{"DestinationType": "prepared_query", "DestinationName": "nearest", "LocalBindPort": 1}]
     snapshot = await world.compose(await world.sidecar("prod/web", Upstreams=upstreams))
-    tls = cluster(snapshot, sni("default", "nearest")).tls
+    tls = cluster(snapshot, "prepared_query~" + sni("default", "nearest")).tls
     assert tls is not None and tls.identities == (f"spiffe://{TRUST}/ns/staging/dc/dc1/svc/db",)
 
 

@@ -8,15 +8,25 @@ from typing import Any
 import msgspec
 import pytest
 
+from mesh.exports import EXPORTS
 from model.commands import CommandType
 from model.errors import RpcError
 from model.store.watches import Watch
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
-from model.structs.config_entries import MeshConfigEntry, ProxyConfigEntry, ServiceConfigEntry
+from model.structs.config_entries import (
+    ExportedService,
+    ExportedServicesConfigEntry,
+    MeshConfigEntry,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    ServiceConsumer,
+)
 from model.structs.config_rpc import ConfigEntryRequest, IndexedGenericConfigEntries
 from model.structs.intentions import Intention
+from model.structs.peering import Peering, PeeringWrite
 from model.structs.routing import ServiceRouterConfigEntry
 from server.compat import own_entries
+from server.endpoints.mesh.entry_changes import copy_entry
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
 from server.query.writes import propose
@@ -163,3 +173,26 @@ async def test_a_token_that_reads_only_default_still_replicates_that() -> None:
         await primary.call("ConfigEntry.Apply", entry=WEB, namespace=namespace, token=ROOT)
     await secondary.copy()
     assert [row.namespace for row in secondary.store.config_entries.rows] == ["", "shop"]
+
+
+@pytest.mark.parametrize(
+    ("has_peer", "is_copy", "is_shared"), [(True, True, True), (False, True, False), (True, False, False)]
+)
+async def test_exports_that_an_earlier_release_copied_stay_shared_if_peers_may_use_them(has_peer, is_copy, is_shared):
+    primary = FakeServer()
+    secondary = Secondary(primary)
+
+    async def export(name):
+        lines = [ExportedService(name=name, consumers=[ServiceConsumer(peer="west")])]
+        await primary.call("ConfigEntry.Apply", entry=ExportedServicesConfigEntry(name="default", services=lines))
+        return primary.store.config_entries.get(*EXPORTS)[0]
+
+    await copy_entry(secondary, ConfigEntryRequest(op="upsert", entry=await export("db")))
+    if has_peer:
+        await propose(secondary, CommandType.PEERING, PeeringWrite(peering=Peering(id=secondary.uuid(), name="west")))
+    if not is_copy:
+        await export("*")
+    await secondary.copy()
+    latest = await export("web")
+    await secondary.copy()
+    assert [row.services for row in secondary.store.config_entries.rows] == ([latest.services] if is_shared else [])

@@ -44,7 +44,10 @@ SUBJECTS = {
         "tests/support/containers",
     ),
     "docs": ("docs", "*.md"),
-    "drop_in": ("agent", "kv", "mesh", "model", "rpc", "server"),
+    "drop_in": (
+        *("agent/checks", "agent/cli", "agent/config", "agent/http", "agent/security", "agent/services"),
+        *("mesh", "model", "rpc", "server"),
+    ),
     "http": ("agent/http", "model/codec", "model/parsers", "server/endpoints"),
     "kubernetes": (
         *(f"{COMMANDS}/kubernetes", "agent/on_demand", "agent/proxyless", "connect_proxy/proxyless"),

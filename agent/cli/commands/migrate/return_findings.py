@@ -27,11 +27,11 @@ from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kin
 from model.structs.kv import DirEntry
 from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEntry
 from model.structs.queries import PreparedQuery
-from server.endpoints.operator.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
 from server.fsm import read_records
 from server.spiffe.rows import JWT_KEYS
 from server.state import stash
 from server.state.config_entries import entry_name
+from server.state.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
 from server.state.small_tables import RETENTION
 from server.state.store import Store
 

@@ -46,7 +46,7 @@ async def apply(request: ApiRequest) -> bool:
     if request.has("cas"):
         op = "upsert-cas"
         entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
-    args = ConfigEntryRequest(op=op, entry=entry, namespace=request.namespace)
+    args = ConfigEntryRequest(op=op, datacenter=request.datacenter, entry=entry, namespace=request.namespace)
     try:
         return bool(await request.call("ConfigEntry.Apply", args))
     except LockOut as error:
@@ -125,6 +125,6 @@ async def delete(request: ApiRequest) -> Any:
     if request.has("cas"):
         op = "delete-cas"
         fields["modify_index"] = parse_unsigned(request.param("cas"))
-    args = ConfigEntryRequest(op=op, entry=cls(**fields), namespace=request.namespace)
+    args = ConfigEntryRequest(op=op, datacenter=request.datacenter, entry=cls(**fields), namespace=request.namespace)
     reply = await request.call("ConfigEntry.Delete", args)
     return reply.deleted if op == "delete-cas" else {}

@@ -61,7 +61,7 @@ async def test_a_token_sees_only_the_peer_services_that_it_may_read() -> None:
     server = await acl_server()
     for name in ("web", "secret"):
         server.store.virtual_ips.assign(1, name, "east")
-    await server.policy("some", 'service "web" { policy = "read" }')
+    await server.policy("some", 'service "web" { policy = "write" }')
     for token, seen in ((ROOT, ["secret", "web"]), ((await server.token("some")).secret_id, ["web"]), ("", [])):
         reply = await server.call("Internal.PeeredUpstreams", token=token)
         assert [one.service_name.name for one in reply.services or ()] == seen

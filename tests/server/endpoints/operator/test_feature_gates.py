@@ -4,7 +4,15 @@ import pytest
 
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES, LOCALIZED_DNS, NAMESPACES, PEERED_PORTS, RESTRICT_PROXY_CODE
+from model.feature_gates import (
+    FEATURES,
+    IMPORTS_FOR_WRITERS,
+    LOCALIZED_DNS,
+    NAMESPACES,
+    PEERED_PORTS,
+    RESTRICT_PROXY_CODE,
+    SHARED_EXPORTS,
+)
 from model.structs.operator import FeatureGate
 from server.endpoints.operator.feature_gates import is_enabled
 from server.query.context import ServerMember
@@ -22,7 +30,13 @@ async def test_features_have_defaults_until_they_are_set() -> None:
     server = FakeServer()
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
-    assert [row.name for row in gates if not row.effective_enabled] == [LOCALIZED_DNS, NAMESPACES, RESTRICT_PROXY_CODE]
+    assert [row.name for row in gates if not row.effective_enabled] == [
+        LOCALIZED_DNS,
+        NAMESPACES,
+        IMPORTS_FOR_WRITERS,
+        SHARED_EXPORTS,
+        RESTRICT_PROXY_CODE,
+    ]
     assert (gates[0].source, gates[0].reason, gates[0].policy_index) == ("registry-default", "default-enabled", 0)
     changed = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
     assert changed.applied and changed.feature == await gate(server)
@@ -61,10 +75,10 @@ async def test_an_experimental_feature_is_off_until_an_operator_enables_it() -> 
     found = await gate(server, LOCALIZED_DNS)
     assert (found.stage, found.reason, found.default_enabled) == ("experimental", "default-disabled", False)
     before = await server.call("Operator.EnabledFeatures", datacenter="dc1")
-    assert set(before.names) == FEATURES.keys() - {LOCALIZED_DNS, NAMESPACES, RESTRICT_PROXY_CODE}
+    assert set(before.names) == {FIXED, PEERED_PORTS}
     await server.call("Operator.FeatureGateSet", name=LOCALIZED_DNS, enabled=True)
     after = await server.call("Operator.EnabledFeatures", datacenter="dc1")
-    assert set(after.names) == FEATURES.keys() - {NAMESPACES, RESTRICT_PROXY_CODE} and after.index > before.index
+    assert set(after.names) == {*before.names, LOCALIZED_DNS} and after.index > before.index
 
 
 async def test_a_blocking_query_returns_when_a_gate_changes() -> None:

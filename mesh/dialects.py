@@ -1,0 +1,50 @@
+"""Where the same route means one thing in Consul, and another in Istio and the Gateway API. Pure.
+
+- A router's inverted comparison of a header needs the header in Consul. In Istio it also matches without it.
+- A gateway prefers the longest path in Consul. In the Gateway API the kind of match comes first.
+
+An entry has Consul's meaning, unless its metadata says otherwise. That survives older servers and Consul's snapshots.
+"""
+
+from typing import Any
+
+import msgspec
+
+from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule
+from model.structs.routing import ServiceRouterConfigEntry
+
+DIALECT, KUBERNETES = "lictor-dialect", "kubernetes"
+"""The key in an entry's metadata, and its value for the meaning of Istio and the Gateway API."""
+
+
+def has_kubernetes_dialect(entry: ServiceRouterConfigEntry | HTTPRouteConfigEntry) -> bool:
+    """Return whether an entry has the meaning of Istio and the Gateway API."""
+    if (entry.meta or {}).get(DIALECT) == KUBERNETES:
+        return True
+    return isinstance(entry, HTTPRouteConfigEntry) and (entry.ordered or any(map(_implies_dialect, entry.rules or ())))
+
+
+def _implies_dialect(rule: HTTPRouteRule) -> bool:
+    """Consul 1.16 has no such rules. Another order could let requests bypass those that refuse some."""
+    filters = rule.filters
+    may_refuse = filters.jwt or filters.direct_response or filters.redirect or filters.fault
+    has_refusing_share = any(service.refuse for service in rule.services or ())
+    return bool(may_refuse) or has_refusing_share or any(match.path.match == "below" for match in rule.matches or ())
+
+
+def depends_on_dialect(entry: Any) -> bool:
+    """Return whether `with_kubernetes_dialect` may change what an entry does."""
+    if isinstance(entry, HTTPRouteConfigEntry):
+        return not has_kubernetes_dialect(entry)
+    if not isinstance(entry, ServiceRouterConfigEntry) or has_kubernetes_dialect(entry):
+        return False
+    matches = (route.match.http for route in entry.routes or () if route.match and route.match.http)
+    headers = (header for match in matches for header in match.header or ())
+    return any(header.invert and not header.present and not header.name.startswith(":") for header in headers)
+
+
+def with_kubernetes_dialect(entry: Any) -> Any:
+    """Return an entry with the meaning of Istio and the Gateway API; most entries need no mark for that."""
+    if not depends_on_dialect(entry):
+        return entry
+    return msgspec.structs.replace(entry, meta={**(entry.meta or {}), DIALECT: KUBERNETES})

@@ -1,0 +1,43 @@
+"""Which peers may call which instances."""
+
+import pytest
+
+from mesh.exports import consuming_peers
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target
+from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
+from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverFailover, ServiceResolverRedirect
+
+WEB = ServiceRef("web")
+
+
+def exports(*lines):
+    services = [
+        ExportedService(namespace=namespace, name=name, consumers=[ServiceConsumer(peer=peer)])
+        for namespace, name, peer in lines
+    ]
+    return ExportedServicesConfigEntry(name="default", services=services)
+
+
+def test_only_the_most_specific_lines_count():
+    entry = exports(("shop", "db", "a"), ("*", "*", "b"), ("shop", "*", "c"), ("shop", "db", "d"))
+    services = ServiceRef("db", "shop"), ServiceRef("web", "shop"), ServiceRef("db"), ServiceRef("consul")
+    assert [consuming_peers(entry, service) for service in services] == [{"a", "d"}, {"c"}, {"b"}, set()]
+
+
+def test_a_redirect_exports_neither_another_namespace_nor_the_servers():
+    entry = exports(("", "web", "a"), ("", "web", "b"), ("shop", "db", "b"))
+    targets = ServiceRef("db"), ServiceRef("db", "shop"), ServiceRef("consul")
+    assert [calling_peers(entry, WEB, PeerTarget(service)) for service in targets] == [{"a", "b"}, {"b"}, set()]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"redirect": ServiceResolverRedirect(service="db", peer="west")},
+        {"failover": {"*": ServiceResolverFailover(service="db")}},
+    ],
+)
+def test_calls_neither_leave_the_cluster_nor_fail_over_to_another_service(settings):
+    entries = {("service-resolver", "web", ""): ServiceResolverConfigEntry(name="web", **settings)}
+    assert find_peer_target(WEB, lambda *key: entries.get(key), "dc1") == PeerTarget(WEB)

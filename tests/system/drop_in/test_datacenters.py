@@ -1,0 +1,126 @@
+"""What a secondary datacenter forwards to the primary one, and what it copies from there."""
+
+import json
+import signal
+import time
+import uuid
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
+
+ACL = acl_settings({"replication": MANAGEMENT_TOKEN}, enable_token_replication=True)
+EXPORTS = "config/exported-services/default"
+
+
+@pytest.fixture(scope="module")
+def primary(shared_lab):
+    return shared_lab.start_server(acl=ACL, primary_datacenter="dc1")
+
+
+@pytest.fixture(scope="module")
+def secondary(shared_lab, primary):
+    wan = [primary.address("serf_wan")]
+    return shared_lab.start_server(acl=ACL, datacenter="dc2", primary_datacenter="dc1", retry_join_wan=wan)
+
+
+def log_in(server, locality):
+    key = ec.generate_private_key(ec.SECP256R1())
+    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    config = {"JWTValidationPubKeys": [public], "JWTSupportedAlgs": ["ES256"]}
+    server.put("acl/auth-method", {"Name": locality, "Type": "jwt", "TokenLocality": locality, "Config": config})
+    server.put("acl/binding-rule", {"AuthMethod": locality, "BindType": "service", "BindName": "web"})
+    credential = jwt.encode({"iat": int(time.time()), "exp": int(time.time()) + 600}, key, "ES256")
+    return server.call("POST", "acl/login", {"AuthMethod": locality, "BearerToken": credential}, token="")
+
+
+def test_a_logout_in_the_secondary_ends_a_global_token_everywhere(primary, secondary):
+    token = log_in(primary, "global")
+    secondary.until(lambda: secondary.get(f"acl/token/{token['AccessorID']}"))
+    secondary.call("POST", "acl/logout", token=token["SecretID"])
+    assert primary.send("GET", "acl/token/self", token=token["SecretID"]).status == 403
+    secondary.until(lambda: secondary.send("GET", "acl/token/self", token=token["SecretID"]).status == 403)
+
+
+def test_a_logout_in_the_secondary_ends_its_local_token(secondary):
+    secret = log_in(secondary, "local")["SecretID"]
+    secondary.call("POST", "acl/logout", token=secret)
+    assert secondary.send("GET", "acl/token/self", token=secret).status == 403
+
+
+def exports_of(name):
+    return {"Kind": "exported-services", "Name": "default", "Services": [{"Name": name, "Consumers": [{"Peer": "p"}]}]}
+
+
+def read_exports(server):
+    return [line["Name"] for line in server.get(EXPORTS)["Services"]]
+
+
+def test_exports_belong_to_the_primary(primary, secondary):
+    secondary.put("config?dc=dc1", exports_of("db"))
+    marker = str(uuid.uuid4())
+    primary.write_entry("service-resolver", marker)
+    secondary.until(lambda: secondary.get(f"config/service-resolver/{marker}"))
+    assert secondary.send("GET", EXPORTS).status == 404
+    for server, path in ((secondary, "config"), (secondary, "config?dc=dc2"), (primary, "config?dc=dc2")):
+        assert "must not target secondary datacenters" in server.send("PUT", path, exports_of("*")).text
+    assert read_exports(primary) == ["db"]
+
+
+def test_no_command_in_the_secondary_changes_the_exports_of_the_primary(lictor_only, primary, secondary, tmp_path):
+    primary.put("config", exports_of("db"))
+    entry, resource = tmp_path / "entry.json", tmp_path / "resource.yaml"
+    entry.write_text(json.dumps(exports_of("*")))
+    resource.write_text(
+        "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ExportedServices\nmetadata: {name: default}\n"
+        "spec: {services: [{name: web, consumers: [{peer: p}]}]}\n"
+    )
+    for words in (
+        ("config", "write", "-force", str(resource)),
+        ("config", "apply", "-force", str(entry)),
+        ("config", "delete", "-kind=exported-services", "-name=default"),
+        ("config", "delete", f"-filename={entry}"),
+        ("services", "export", "-name=web", "-consumer-peers=p"),
+    ):
+        result = secondary.cli(*words)
+        assert (result.returncode, "must not target secondary" in result.stderr) == (1, True), result
+    assert read_exports(primary) == ["db"]
+
+
+def test_a_gate_shares_the_exports(lictor_only, primary, secondary):
+    primary.put("config", exports_of("db"))
+    assert secondary.cli("operator", "feature", "set", "peering-shared-exports", "enabled").returncode == 0
+    secondary.until(lambda: read_exports(secondary) == ["db"])
+    secondary.put("config", exports_of("web"))
+    assert read_exports(primary) == ["web"]
+    assert secondary.cli("operator", "feature", "set", "peering-shared-exports", "disabled").returncode == 0
+    secondary.until(lambda: secondary.send("GET", EXPORTS).status == 404)
+
+
+def test_replication_continues_after_rows_have_exchanged_their_names(lictor_only, primary, secondary):
+    def list_rows(server):
+        return {(row["ID"], row["Name"], row["Hash"]) for row in server.get("acl/policies") + server.get("acl/roles")}
+
+    pairs = {kind: [primary.put(f"acl/{kind}", {"Name": name})["ID"] for name in "ab"] for kind in ("policy", "role")}
+    secondary.until(lambda: list_rows(secondary) == list_rows(primary))
+    secondary.stop(signal.SIGKILL)
+    for kind, (first, second) in pairs.items():
+        for identifier, name in ((first, "spare"), (second, "a"), (first, "b")):
+            primary.put(f"acl/{kind}/{identifier}", {"Name": name})
+    secondary.restart()
+    secondary.until(lambda: list_rows(secondary) == list_rows(primary))
+
+
+def test_entries_are_written_and_deleted_in_the_named_datacenter(lictor_only, lab):
+    here = lab.start_server()
+    there = lab.start_server(datacenter="dc2", primary_datacenter="dc2", retry_join_wan=[here.address("serf_wan")])
+    here.until(lambda: here.get("catalog/nodes?dc=dc2"))
+    here.write_entry("service-defaults", "web", Protocol="http")
+    here.put("config?dc=dc2", {"Kind": "service-defaults", "Name": "web", "Protocol": "grpc"})
+    assert there.get("config/service-defaults/web")["Protocol"] == "grpc"
+    here.call("DELETE", "config/service-defaults/web?dc=dc2")
+    assert there.get("config/service-defaults") == []
+    assert here.get("config/service-defaults/web")["Protocol"] == "http"

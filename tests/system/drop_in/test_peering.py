@@ -1,0 +1,111 @@
+"""Which instances a peer's calls to exported TCP services reach."""
+
+import pytest
+
+from tests.support.mesh import Mesh, Service, ask
+from tests.support.process import free_ports
+from tests.support.waiting import until
+from tests.system.drop_in.lab import establish_peering
+
+SUBSETS = {role: {"Filter": f"Service.Meta.role == {role}"} for role in ("primary", "replica")}
+EXPORTED = ("db", "old", "reader", "small", "consul")
+
+
+def export(exporter, **peers_by_name):
+    peers = dict.fromkeys(EXPORTED, "dc1") | peers_by_name
+    lines = [{"Name": name, "Consumers": [{"Peer": peer}]} for name, peer in peers.items()]
+    exporter.write_entry("exported-services", "default", Services=lines)
+
+
+@pytest.fixture(scope="module")
+def exporter(shared_lab):
+    server = shared_lab.start_server(datacenter="far")
+    failover = {"primary": {"ServiceSubset": "replica"}}
+    server.write_entry("service-resolver", "db", Subsets=SUBSETS, DefaultSubset="primary", Failover=failover)
+    server.write_entry("service-resolver", "old", Redirect={"Service": "new"})
+    server.write_entry("service-resolver", "reader", Redirect={"Service": "db", "ServiceSubset": "replica"})
+    export(server)
+    with Mesh(server, server.folder / "mesh") as mesh:
+        for role in SUBSETS:
+            mesh.service("db", role, Meta={"role": role})
+        for name in ("old", "new", "billing"):
+            mesh.service(name)
+        gateway = {"Kind": "mesh-gateway", "Name": "edge", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+        server.put("agent/service/register", gateway)
+        mesh.envoy("edge", "-proxy-id=edge")
+        yield server
+
+
+@pytest.fixture(scope="module")
+def importer(shared_lab, exporter):
+    server = shared_lab.start_server()
+    establish_peering(server, exporter)
+    return server
+
+
+@pytest.fixture(scope="module")
+def responders(importer):
+    """A function that returns who responds to several connections to a service of the peer; None for a failure."""
+    ports = {name: free_ports(1)[0] for name in ("db", "old", "new", "reader", "small", "billing")}
+
+    def call(name):
+        try:
+            return ask(ports[name])[1]
+        except OSError:
+            return None
+
+    upstreams = [{"DestinationName": name, "DestinationPeer": "far", "LocalBindPort": ports[name]} for name in ports]
+    with Mesh(importer, importer.folder / "mesh") as mesh:
+        mesh.service("web", proxy={"Upstreams": upstreams})
+        yield lambda name: {call(name) for _ in range(8)}
+
+
+@pytest.mark.parametrize(("service", "instance"), [("db", "primary"), ("old", "new")])
+def test_calls_follow_the_resolver_of_the_exporter(responders, service, instance):
+    until(lambda: None not in responders(service))
+    assert responders(service) == {instance}
+
+
+def test_calls_follow_a_redirect_to_a_subset(lictor_only, responders):
+    until(lambda: responders("reader") == {"replica"})
+
+
+def test_calls_fail_over_between_subsets(lictor_only, exporter, responders):
+    exporter.put("agent/check/fail/primary-proxy-up")
+    until(lambda: responders("db") == {"replica"})
+    exporter.put("agent/check/pass/primary-proxy-up")
+    until(lambda: responders("db") == {"primary"})
+
+
+def test_calls_follow_a_changed_redirect(lictor_only, exporter, responders):
+    exporter.write_entry("service-resolver", "old", Redirect={"Service": "billing"})
+    until(lambda: responders("old") == {"billing"})
+    exporter.write_entry("service-resolver", "old", Redirect={"Service": "new"})
+    until(lambda: responders("old") == {"new"})
+
+
+def test_a_redirect_reaches_the_built_in_proxy(lictor_only, exporter, responders):
+    exporter.write_entry("service-resolver", "cache", Subsets=SUBSETS)
+    exporter.write_entry("service-resolver", "small", Redirect={"Service": "cache", "ServiceSubset": "replica"})
+    sidecar = {"Port": free_ports(1)[0], "Check": {"TTL": "1h", "Status": "passing"}}
+    service = Service("cache")
+    fields = {"Port": service.server_port, "Meta": {"role": "replica"}, "Connect": {"SidecarService": sidecar}}
+    exporter.put("agent/service/register", {"Name": "cache", **fields})
+    with exporter.running("connect", "proxy", "-sidecar-for=cache"):
+        until(lambda: responders("small") == {"cache"})
+    service.shutdown()
+
+
+def test_an_export_by_name_overrides_the_wildcard(exporter, importer, responders):
+    export(exporter, **{"*": "dc1", "billing": "another"})
+    until(lambda: importer.get("health/connect/billing?peer=far") and responders("new") == {"new"})
+    assert responders("billing") == {None}
+    assert responders("db") == {"primary"}
+    export(exporter, **{"*": "dc1"})
+    until(lambda: responders("billing") == {"billing"})
+
+
+def test_the_servers_are_never_exported(importer):
+    imported = until(lambda: importer.get("peering/far")["StreamStatus"]["ImportedServices"])
+    assert "db" in imported
+    assert "consul" not in imported

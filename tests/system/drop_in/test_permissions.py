@@ -1,0 +1,88 @@
+"""What a token may see of imported services and of intentions, and what the recovery token may do."""
+
+import pytest
+
+from tests.system.drop_in.lab import acl_settings, establish_peering
+
+ALL_NODES = 'node_prefix "" { policy = "read" }\n'
+ALL_SERVICES = 'service_prefix "" { policy = "read" }\n'
+LOCAL_DB = 'service "db" { policy = "read" }\n'
+WRITER = 'service "web" { policy = "write" }\n'
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    """It imports `db` from the peer `far`."""
+    server, far = shared_lab.start_server(acl=acl_settings()), shared_lab.start_server(datacenter="far")
+    establish_peering(server, far)
+    far.put("catalog/register", {"Node": "host", "Address": "127.0.0.9", "Service": {"Service": "db"}})
+    far.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "dc1"}]}])
+    server.until(lambda: server.get("health/service/db?peer=far"))
+    server.call(
+        "POST", "query", {"Name": "db", "Service": {"Service": "db", "Failover": {"Targets": [{"Peer": "far"}]}}}
+    )
+    return server
+
+
+@pytest.mark.parametrize(
+    ("rules", "count"),
+    [
+        (ALL_NODES + LOCAL_DB, 0),
+        (ALL_SERVICES + 'node "host" { policy = "read" }', 0),
+        (ALL_NODES + ALL_SERVICES + 'service "vault" { policy = "deny" }', 0),
+        (ALL_NODES + ALL_SERVICES, 1),
+        (WRITER, 1),
+    ],
+)
+def test_rules_for_local_names_do_not_decide_about_imports(server, rules, count):
+    token = server.create_token(rules)
+    assert len(server.get("health/service/db?peer=far", token)) == count
+    assert len(server.get("query/db/execute", token)["Nodes"]) == count
+
+
+def test_without_its_gate_a_writer_reads_only_the_imports_that_its_rules_name(lictor_only, server):
+    tokens = [server.create_token(rules) for rules in (WRITER, WRITER + ALL_NODES + LOCAL_DB, ALL_NODES + LOCAL_DB)]
+    for state, counts in (("enabled", [1, 1, 0]), ("disabled", [0, 1, 0]), ("enabled", [1, 1, 0])):
+        assert server.cli("operator", "feature", "set", "peering-imports-for-writers", state).returncode == 0
+        for _ in range(3):  # Repeated reads are cached.
+            assert [len(server.get("health/service/db?peer=far", token)) for token in tokens] == counts
+
+
+def test_a_local_service_does_not_read_the_intentions_of_its_namesake_at_a_peer(server):
+    sources = [{"Name": "web", "Action": "allow"}, {"Name": "web", "Peer": "far", "Action": "deny"}]
+    server.write_entry("service-intentions", "bank", Sources=sources)
+    assert [row["Action"] for row in server.get("connect/intentions", server.create_token(WRITER))] == ["allow"]
+
+
+@pytest.mark.parametrize(("level", "count"), [("read", 1), ("deny", 0)])
+def test_the_intentions_behind_a_gateway_need_permission(server, level, count):
+    server.write_entry("terminating-gateway", "exit", Services=[{"Name": "mail"}])
+    server.write_entry("service-intentions", "mail", Sources=[{"Name": "shop", "Action": "allow"}])
+    token = server.create_token(f'service_prefix "" {{\npolicy = "read"\nintentions = "{level}"\n}}')
+    assert len(server.get("internal/ui/gateway-intentions/exit", token)) == count
+
+
+def test_the_recovery_token_does_not_inherit_the_default_policy(lab):
+    acl = acl_settings({"agent_recovery": "rescue"}, default_policy="allow")
+    server = lab.start_server(acl=acl)
+    for agent in (server, lab.start_client(server, acl=acl)):
+        assert agent.send("GET", "agent/self", token="rescue").status == 200
+        assert agent.send("PUT", "kv/a", 1, token="rescue").status == 403
+        assert agent.send("PUT", "agent/service/register", {"Name": "web"}, token="rescue").status == 403
+        assert agent.send("GET", "connect/ca/configuration", token="rescue").status == 403
+
+
+def test_an_intention_for_a_peers_service_is_not_written_for_the_local_one(server):
+    intention = {"SourceName": "web", "SourcePeer": "far", "DestinationName": "safe", "Action": "allow"}
+    assert "SourcePeer field is not supported" in server.send("POST", "connect/intentions", intention).text
+    assert server.send("GET", "config/service-intentions/safe").status == 404
+
+
+def test_the_owner_of_an_exported_service_cannot_export_another_by_a_redirect(server):
+    token = server.create_token(WRITER + ALL_SERVICES)
+    redirect = {"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "vault"}}
+    server.put("config", redirect, token)
+    server.call("DELETE", "config/service-resolver/web")
+    server.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "far"}]}])
+    assert "export" in server.send("PUT", "config", redirect, token).text
+    assert server.send("GET", "config/service-resolver/web").status == 404
