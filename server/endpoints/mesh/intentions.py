@@ -33,6 +33,7 @@ from model.structs.intentions import (
 )
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
+from server.compat.dialects import restore_permissions
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
@@ -68,6 +69,7 @@ def _expand(
 def intentions_to(store: Store, destination: ServiceRef, watch: Watch | None) -> tuple[list[Intention], int]:
     """Return the enforced intentions that can apply to calls to a service, in order, and the index to wait from."""
     entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
+    entries = [restore_permissions(store, entry) for entry in entries]
     return _expand(store, entries, watch), store.config_entries.index_in(destination.namespace)
 
 
@@ -76,6 +78,7 @@ def _audited_to(store: Store, destination: ServiceRef, watch: Watch | None) -> l
     entries = store.config_entries.intentions_to((destination.name,), watch, destination.namespace)
     if not any(map(logic.has_audited, entries)):
         return []
+    entries = [restore_permissions(store, entry) for entry in entries]
     return logic.for_destination(_expand(store, entries, watch, with_audited=True), destination)
 
 

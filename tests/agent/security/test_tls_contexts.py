@@ -34,4 +34,5 @@ def test_a_certificate_without_the_servers_own_name_is_reported(
     config, _ = load_config([f"-data-dir={tmp_path}", *SERVER, "-hcl", f"tls {{ internal_rpc {{ {stanza} }} }}"])
     rules = rpc_rules(config)
     assert set(rules.through_gateways) == set(DIALLED_PROTOCOLS)
+    assert all(context.check_hostname for context in rules.through_gateways.values())
     assert ("its certificate is not valid for s1.server.dc1.consul" in caplog.text) is not fits

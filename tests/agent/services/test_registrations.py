@@ -579,3 +579,17 @@ async def test_restarts_do_not_revive_an_expired_ttl_check_of_a_file(tmp_path: P
         agent = an_agent(tmp_path, services=in_file)
         assert agent.local.checks[ScopedID("file")].status == "critical"
         await agent.close()
+
+
+async def test_a_registration_that_is_taken_back_returns_the_service_to_its_file(tmp_path):
+    agent = an_agent(tmp_path, services=[{"name": "web", "port": 80, "check": {"ttl": "1h"}}])
+    definition = from_json(ServiceDefinition, {"Name": "web", "Port": 81, "Check": TTL}, style="agent")
+    change = agent.plan_registration(expand(definition, "node1", False, agent.allocate_sidecar_port), False)
+    undo = agent.plan_undo(change)
+    await agent.commit(lambda: change)
+    await agent.commit(lambda: agent.plan_revert(change, undo))
+    assert agent.local.services[ScopedID("web")].port == 80
+    assert not RegistrationStore(tmp_path).load_services()
+    await agent.reload(Config(node_name="node1"))
+    assert not agent.local.services and not agent.local.checks
+    await agent.close()

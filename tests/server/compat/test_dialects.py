@@ -1,4 +1,4 @@
-"""Routes that an earlier release has translated keep their meaning."""
+"""Routes and intentions that an earlier release has translated keep their meaning."""
 
 import json
 
@@ -7,6 +7,9 @@ import pytest
 
 from mesh.dialects import has_kubernetes_dialect
 from mesh.documents import translation
+from mesh.documents.compat import istio_rules
+from model.structs.catalog import NodeService, ServiceConnect, ServiceRef
+from server.endpoints.mesh.intentions import intentions_to
 from tests.server.certificate_authority.mesh_server import MeshServer
 from tests.server.leader.config_secondary import Secondary
 
@@ -19,9 +22,9 @@ SPECS = {
 ENTRIES = [("service-router", "web"), ("http-route", "edge")]
 
 
-async def write_documents(server):
-    common = {"apiVersion": "networking.istio.io/v1", "metadata": {"name": "edge"}}
-    body = {"Documents": [{"Document": {**common, "kind": kind, "spec": spec}} for kind, spec in SPECS.items()]}
+async def write_documents(server, specs=SPECS, group="networking"):
+    common = {"apiVersion": f"{group}.istio.io/v1", "metadata": {"name": "edge"}}
+    body = {"Documents": [{"Document": {**common, "kind": kind, "spec": spec}} for kind, spec in specs.items()]}
     reply = await server.call("ConfigEntry.ApplyDocuments", body=json.dumps(body).encode())
     assert json.loads(reply.body)["Written"], reply.body
 
@@ -56,3 +59,28 @@ async def test_a_chain_has_the_mark_until_its_router_is_replaced_by_hand(server)
     router, _ = server.store.config_entries.get("service-router", "web")
     await server.call("ConfigEntry.Apply", entry=msgspec.structs.replace(router, meta={"by": "hand"}))
     assert not await is_marked()
+
+
+async def test_not_values_in_intentions_allow_absent_headers_whichever_release_translated_them(server):
+    native = NodeService(service="native", port=80, connect=ServiceConnect(native=True))  # Policies become intentions.
+    await server.call("Catalog.Register", node="host", address="10.0.0.1", service=native)
+    conditions = [{"key": f"request.headers[{name}]", "notValues": ["guest"]} for name in "ab"]
+    specs = {"AuthorizationPolicy": {"selector": {"matchLabels": {"app": "web"}}, "rules": [{"when": conditions}]}}
+
+    def list_absent_headers(sources):
+        allowing = [row for source in sources for row in source.permissions or () if row.action == "allow"]
+        return sorted("".join(header.name for header in row.http.header if header.present) for row in allowing)
+
+    def read_stored_and_enforced():
+        entry, _ = server.store.config_entries.get("service-intentions", "web")
+        enforced, _ = intentions_to(server.store, ServiceRef("web"), None)
+        return list_absent_headers(entry.sources), list_absent_headers(enforced)
+
+    translate = istio_rules._RuleBuilder._translate
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(istio_rules._RuleBuilder, "_translate", lambda *arguments: translate(*arguments)[:1])
+        await write_documents(server, specs, "security")
+    variants = ["", "a", "ab", "b"]
+    assert read_stored_and_enforced() == ([""], variants)
+    await write_documents(server, specs, "security")
+    assert read_stored_and_enforced() == (variants, variants)
