@@ -74,8 +74,7 @@ def require_presence(headers: Iterable[HeaderMatch]) -> tuple[HeaderMatch, ...]:
     """Return conditions whose inverted comparisons are met only by requests that have the header, as in Consul."""
     result = []
     for header in headers:
-        is_comparison = header.exact or header.prefix or header.suffix or header.regex or header.contains
-        if header.invert and is_comparison and not header.name.startswith(":"):  # Pseudo-headers are never absent.
+        if header.invert and not header.present and not header.name.startswith(":"):  # Pseudo-headers always exist.
             result.append(HeaderMatch(header.name, present=True))
         result.append(header)
     return tuple(result)
