@@ -13,7 +13,7 @@ import msgspec
 
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import SHARED_EXPORTS
+from model.feature_gates import IMPORTS_FOR_WRITERS, RESTRICT_PROXY_CODE, SHARED_EXPORTS
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.store.watches import Watch
@@ -32,7 +32,7 @@ from server.endpoints.operator.feature_gates import enable_by_default
 from server.query.context import Context
 from server.raft.errors import RaftError
 from server.state.config_entries import content_hash, entry_key
-from server.state.feature_gates import find_reason, is_enabled
+from server.state.feature_gates import find_reason, is_default, is_enabled
 
 log = logging.getLogger("lictor.leader")
 
@@ -183,7 +183,9 @@ class ConfigurationReplication:
             for entries in (local, remote)
         )
         if own and store.peerings.list_all()[0] and find_reason(store, SHARED_EXPORTS) == "default-disabled":
-            if own != primary:
+            # Another entry is an outdated copy if 0.7 or 0.8 has bootstrapped this datacenter; Consul makes no copies.
+            is_upgraded = is_default(store, RESTRICT_PROXY_CODE) and not is_default(store, IMPORTS_FOR_WRITERS)
+            if own != primary and not is_upgraded:
                 log.warning("removing exported-services; to use the primary's, enable the gate %s", SHARED_EXPORTS)
                 return False
             try:

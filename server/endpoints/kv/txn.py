@@ -10,7 +10,7 @@ from model.commands import CommandType
 from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError, StaleCommand
 from model.namespaces import Stored
 from model.store.watches import Watch
-from model.structs.catalog import HealthCheck
+from model.structs.catalog import HealthCheck, Node
 from model.structs.kv import DirEntry
 from model.structs.txn import (
     TxnError,
@@ -138,6 +138,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             # A deletion goes by the name. In the log an ID takes precedence, and its node may have been renamed.
             node = msgspec.structs.replace(node, id="")
         require_node_write(store, authz, node.node, node.id)
+        if op.node.verb == "cas":
+            node = _compare_by_name(store, node)
         node = msgspec.structs.replace(node, datacenter=node.datacenter or context.datacenter)
         return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
     elif op.service is not None:
@@ -168,6 +170,19 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         if session is not None:
             authz.within(session.namespace).require("session", "write", session.node)
     return op
+
+
+def _compare_by_name(store: Store, node: Node) -> Node:
+    """Return the node of a check-and-set for the log, where the index is that of the row with its ID. Raises RpcError.
+
+    The caller's index is that of the row with its name, so a rename needs 0.
+    """
+    same_id, same_name = store.catalog.nodes_with_id(node.id), store.catalog.node(node.node)
+    if not same_id or same_id[0] == same_name:
+        return node
+    if same_name is not None or node.modify_index:
+        raise RpcError(f'failed to set node "{node.node}", index is stale')
+    return msgspec.structs.replace(node, modify_index=same_id[0].modify_index)
 
 
 def _prepare_all(

@@ -6,12 +6,17 @@ Outside `default` they also need the permission for a service of their name, so 
 
 from typing import Any
 
+import msgspec
+
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
 from mesh.exports import consuming_peers
+from mesh.lookup import WithoutNamespaces
+from mesh.peer_targets import find_peer_target
 from mesh.policies.index import admits_plain_callers
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.structs import config_entries
 from model.structs.api_gateway import (
@@ -161,7 +166,19 @@ def _require_export(store: Store, authz: Authorizer, resolver: ServiceResolverCo
     if redirect is None or redirect.peer or (old and old.redirect == redirect) or authz.allowed("mesh", "write"):
         return
     source = ServiceRef(resolver.name, resolver.namespace)
-    target = ServiceRef(redirect.service or source.name, store.namespaces.resolve(redirect.namespace, source.namespace))
+    stored_entries = store.config_entries.lookup()
+
+    def find(kind: str, name: str, namespace: Stored = "") -> Any:
+        entry = (
+            resolver
+            if EntryKey(kind, name, namespace) == entry_key(resolver)
+            else stored_entries(kind, name, namespace)
+        )
+        if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:  # It may name this datacenter.
+            return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
+        return entry
+
+    target = find_peer_target(source, find if store.namespaces.enabled else WithoutNamespaces(find), "").service
     if authz.within(target.namespace).allowed("service", "write", target.name):
         return
     exports, _ = effective_exports(store, None)

@@ -11,6 +11,7 @@ import pytest
 from mesh.exports import EXPORTS
 from model.commands import CommandType
 from model.errors import RpcError
+from model.feature_gates import RESTRICT_PROXY_CODE
 from model.store.watches import Watch
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
 from model.structs.config_entries import (
@@ -27,6 +28,7 @@ from model.structs.peering import Peering, PeeringWrite
 from model.structs.routing import ServiceRouterConfigEntry
 from server.compat import own_entries
 from server.endpoints.mesh.entry_changes import copy_entry
+from server.endpoints.operator.feature_gates import enable_by_default
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
 from server.query.writes import propose
@@ -176,9 +178,10 @@ async def test_a_token_that_reads_only_default_still_replicates_that() -> None:
 
 
 @pytest.mark.parametrize(
-    ("has_peer", "is_copy", "is_shared"), [(True, True, True), (False, True, False), (True, False, False)]
+    ("has_peer", "entry", "is_shared"),
+    [(True, "copy", True), (False, "copy", False), (True, "outdated", True), (True, "own", False)],
 )
-async def test_exports_that_an_earlier_release_copied_stay_shared_if_peers_may_use_them(has_peer, is_copy, is_shared):
+async def test_exports_that_an_earlier_release_copied_stay_shared_if_peers_may_use_them(has_peer, entry, is_shared):
     primary = FakeServer()
     secondary = Secondary(primary)
 
@@ -190,7 +193,9 @@ async def test_exports_that_an_earlier_release_copied_stay_shared_if_peers_may_u
     await copy_entry(secondary, ConfigEntryRequest(op="upsert", entry=await export("db")))
     if has_peer:
         await propose(secondary, CommandType.PEERING, PeeringWrite(peering=Peering(id=secondary.uuid(), name="west")))
-    if not is_copy:
+    if entry == "outdated":
+        await enable_by_default(secondary, RESTRICT_PROXY_CODE)
+    if entry != "copy":
         await export("*")
     await secondary.copy()
     latest = await export("web")

@@ -62,6 +62,10 @@ def test_a_flag_supplies_the_action_that_a_file_lacks(lictor_only, server, tmp_p
     assert create_from_file(server, tmp_path, f"to-{action}", f"-{action}") == (0, [action])
 
 
+def test_deny_refuses_a_file_that_allows(lictor_only, server, tmp_path):
+    assert create_from_file(server, tmp_path, "till", "-deny", Action="allow") == (1, [])
+
+
 def test_a_file_about_a_peers_service_does_not_replace_the_local_namesake(lictor_only, server, tmp_path):
     server.write_entry("service-intentions", "bank", Sources=[{"Name": "guest", "Action": "deny"}])
     assert create_from_file(server, tmp_path, "bank", "-replace", Action="allow", SourcePeer="west") == (1, ["deny"])

@@ -112,15 +112,3 @@ def test_replication_continues_after_rows_have_exchanged_their_names(lictor_only
             primary.put(f"acl/{kind}/{identifier}", {"Name": name})
     secondary.restart()
     secondary.until(lambda: list_rows(secondary) == list_rows(primary))
-
-
-def test_entries_are_written_and_deleted_in_the_named_datacenter(lictor_only, lab):
-    here = lab.start_server()
-    there = lab.start_server(datacenter="dc2", primary_datacenter="dc2", retry_join_wan=[here.address("serf_wan")])
-    here.until(lambda: here.get("catalog/nodes?dc=dc2"))
-    here.write_entry("service-defaults", "web", Protocol="http")
-    here.put("config?dc=dc2", {"Kind": "service-defaults", "Name": "web", "Protocol": "grpc"})
-    assert there.get("config/service-defaults/web")["Protocol"] == "grpc"
-    here.call("DELETE", "config/service-defaults/web?dc=dc2")
-    assert there.get("config/service-defaults") == []
-    assert here.get("config/service-defaults/web")["Protocol"] == "http"

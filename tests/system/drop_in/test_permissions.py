@@ -79,10 +79,13 @@ def test_an_intention_for_a_peers_service_is_not_written_for_the_local_one(serve
 
 
 def test_the_owner_of_an_exported_service_cannot_export_another_by_a_redirect(server):
-    token = server.create_token(WRITER + ALL_SERVICES)
+    token = server.create_token(WRITER + ALL_SERVICES + 'service "hop" { policy = "write" }')
     redirect = {"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "vault"}}
     server.put("config", redirect, token)
     server.call("DELETE", "config/service-resolver/web")
     server.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "far"}]}])
     assert "export" in server.send("PUT", "config", redirect, token).text
+    server.put("config", redirect | {"Name": "hop"}, token)
+    for target in ({"Service": "hop"}, {"Service": "vault", "Datacenter": "dc1"}):
+        assert "export" in server.send("PUT", "config", redirect | {"Redirect": target}, token).text
     assert server.send("GET", "config/service-resolver/web").status == 404

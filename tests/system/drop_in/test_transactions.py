@@ -80,3 +80,13 @@ def test_a_deletion_goes_by_the_name_and_not_by_the_id(server, node, verb, statu
     assert server.send("PUT", "txn", [{"Node": operation}]).status == status
     assert server.get(f"catalog/node/other-{node}")["Node"] == other
     assert (server.get(f"catalog/node/{node}") is None) == (status == 200)
+
+
+def test_a_check_and_set_compares_the_index_of_the_named_node(server):
+    row = {"ID": str(uuid.uuid4()), "Address": "127.0.0.9"}
+    server.put("catalog/register", {"Node": "before", **row})
+    index = server.get("catalog/node/before")["Node"]["ModifyIndex"]
+    for given, status in ((index, 409), (0, 200)):
+        operation = {"Verb": "cas", "Node": {"Node": "after", "ModifyIndex": given, **row}}
+        assert server.send("PUT", "txn", [{"Node": operation}]).status == status
+        assert (server.get("catalog/node/before") is None) == (status == 200)

@@ -140,6 +140,8 @@ def _read_intention(name: str) -> dict[str, Any]:
 
 def _with_action(body: dict[str, Any], file: str, flags: Flags) -> dict[str, Any]:
     """Return a file's intention with its own action, or else with that of a flag. Raises CommandError."""
+    if flags["deny"] and body.get("Action") == "allow":
+        raise CommandError(f'Error parsing {file}: its Action is "allow", which contradicts -deny')
     if body.get("Action") or body.get("Permissions"):
         return {"Action": "", **body}
     if not flags["allow"] and not flags["deny"]:

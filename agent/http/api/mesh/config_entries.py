@@ -46,7 +46,9 @@ async def apply(request: ApiRequest) -> bool:
     if request.has("cas"):
         op = "upsert-cas"
         entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
-    args = ConfigEntryRequest(op=op, datacenter=request.datacenter, entry=entry, namespace=request.namespace)
+    args = ConfigEntryRequest(
+        op=op, datacenter=_target_of(request, kind_of(entry)), entry=entry, namespace=request.namespace
+    )
     try:
         return bool(await request.call("ConfigEntry.Apply", args))
     except LockOut as error:
@@ -125,6 +127,13 @@ async def delete(request: ApiRequest) -> Any:
     if request.has("cas"):
         op = "delete-cas"
         fields["modify_index"] = parse_unsigned(request.param("cas"))
-    args = ConfigEntryRequest(op=op, datacenter=request.datacenter, entry=cls(**fields), namespace=request.namespace)
+    args = ConfigEntryRequest(
+        op=op, datacenter=_target_of(request, kind), entry=cls(**fields), namespace=request.namespace
+    )
     reply = await request.call("ConfigEntry.Delete", args)
     return reply.deleted if op == "delete-cas" else {}
+
+
+def _target_of(request: ApiRequest, kind: str) -> str:
+    """Return the datacenter of a write. As in Consul, `?dc=` matters only for exports: all others go to the primary."""
+    return request.datacenter if kind == EntryKind.EXPORTED_SERVICES else ""
