@@ -84,7 +84,7 @@ def test_splits_routes_retries_timeouts_and_faults_hold(mesh, programs, library)
     mesh.write("service-router", "api", Routes=routes)
 
     client.expect("go", "api", x_team="blue")
-    client.expect("v2", "api", "Admin")
+    client.expect("v2", "api", "Admin", x_old="no")
     shares = client.count(500, "api", x_team="reddish")
     assert shares.keys() == {"v1", "v2"} and 15 < shares["v2"] < 95, shares
     assert client.count(10, "api", "Flaky") == {"v1": 10}
@@ -92,6 +92,9 @@ def test_splits_routes_retries_timeouts_and_faults_hold(mesh, programs, library)
     client.expect("v1", "api", "Quick")
     assert client.call("api", "Closed") == DENIED
     assert [client.call("api", "Admin", x_old=value) for value in ("no", "yes")] == ["v2", "v1"]
+    assert client.count(10, "api", "Admin") == {"v1": 10}
+    mesh.write("service-router", "api", Routes=routes, Meta={"lictor-dialect": "kubernetes"})
+    client.expect("v2", "api", "Admin")
 
 
 @each_library
