@@ -177,7 +177,7 @@ INTENTION = {
 TXN = [
     {"KV": {"Verb": "set", "Key": "t/a", "Value": "YQ==", "Flags": 7, "Index": 0}},
     {"KV": {"Verb": "delete-cas", "Key": "t/none", "Index": 3}},
-    {"Node": {"Verb": "set", "Node": NODE}},
+    {"Node": {"Verb": "set", "Node": {"ID": NODE["ID"], "Node": "ext", "Address": "192.0.2.1", "Meta": {"k": "v"}}}},
     {"Service": {"Verb": "set", "Node": "ext", "Service": NODE_SERVICE}},
     {"Check": {"Verb": "set", "Check": NODE_CHECK}},
     {"KV": {"Verb": "get-tree", "Key": "t/"}},
