@@ -112,6 +112,7 @@ def _inverted_headers(permission: IntentionPermission) -> list[str]:
 def _without_headers(permission: IntentionPermission) -> Iterator[IntentionPermission]:
     """Yield a variant of a permission for each set of its `_inverted_headers` that a request may lack."""
     names, http = _inverted_headers(permission), permission.http
+    charge(10 * 2 ** len(names))
     for count in range(1, len(names) + 1):
         for absent in itertools.combinations(names, count):
             assert http is not None
