@@ -4,9 +4,9 @@ import msgspec
 
 from kv.keys import KvTable
 from model.errors import RpcError
-from model.structs.catalog import HealthCheck, Node, NodeService
+from model.structs.catalog import HealthCheck, NodeService
 from model.structs.kv import DirEntry
-from model.structs.txn import WRITE_VERBS, TxnError, TxnKVOp, TxnOp, TxnResult
+from model.structs.txn import WRITE_VERBS, TxnError, TxnKVOp, TxnNodeOp, TxnOp, TxnResult
 from server.state.store import Store
 
 
@@ -40,7 +40,7 @@ def _apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
     if op.kv is not None:
         return _apply_kv(store, index, op.kv)
     if op.node is not None:
-        return _apply_node(store, index, op.node.verb, op.node.node)
+        return _apply_node(store, index, op.node)
     if op.service is not None:
         return _apply_service(store, index, op.service.verb, op.service.node, op.service.service)
     if op.check is not None:
@@ -125,9 +125,9 @@ def _read_kv(keys: KvTable, op: TxnKVOp) -> list[TxnResult]:
     raise RpcError(f'unknown KV verb "{verb}"')
 
 
-def _apply_node(store: Store, index: int, verb: str, node: Node) -> list[TxnResult]:
-    catalog = store.catalog
-    same_id = catalog.nodes_with_id(node.id)
+def _apply_node(store: Store, index: int, op: TxnNodeOp) -> list[TxnResult]:
+    catalog, verb, node = store.catalog, op.verb, op.node
+    same_id = [] if op.by_name else catalog.nodes_with_id(node.id)
     existing = same_id[0] if same_id else catalog.node(node.node)
     if verb == "get":
         if existing is None:

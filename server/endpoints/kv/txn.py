@@ -14,6 +14,7 @@ from model.structs.catalog import HealthCheck, Node
 from model.structs.kv import DirEntry
 from model.structs.txn import (
     TxnError,
+    TxnNodeOp,
     TxnOp,
     TxnReadRequest,
     TxnReadResponse,
@@ -141,7 +142,7 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         if op.node.verb == "cas":
             node = _compare_by_name(store, node)
         node = msgspec.structs.replace(node, datacenter=node.datacenter or context.datacenter)
-        return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
+        return msgspec.structs.replace(op, node=TxnNodeOp(node=node, verb=op.node.verb))
     elif op.service is not None:
         if op.service.verb == "get":
             return op

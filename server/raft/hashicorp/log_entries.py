@@ -17,8 +17,10 @@ import msgpack
 import msgspec
 
 from model.codec.protobuf import UINT64, Message, ProtobufError
+from model.codec.wire import WireError, unpack
 from model.commands import IGNORE_IF_UNKNOWN, CommandType, encode_command
 from model.structs.peering import ConsulPeering
+from model.structs.txn import TxnRequest
 from server.raft.chunking import MAX_CHUNKS, encode_chunk
 from server.raft.errors import UnknownEntry
 from server.raft.protocol import messages as m
@@ -128,6 +130,8 @@ def _translate_command(index: int, term: int, data: bytes) -> Entry:
     if not data:
         raise UnknownEntry(f"entry {index} of Consul's log is a command without a type")
     kind = data[0] & ~IGNORE_IF_UNKNOWN
+    if kind == CommandType.TXN:
+        return Entry(index, term, m.COMMAND, _translate_transaction(data))
     if kind in COMMANDS:
         return Entry(index, term, m.COMMAND, data)
     if kind in _PEERINGS:
@@ -137,6 +141,21 @@ def _translate_command(index: int, term: int, data: bytes) -> Entry:
         return Entry(index, term, m.BARRIER, b"")  # It changes no state in Consul either.
     reason = _UNSUPPORTED.get(kind, "which this version of lictor does not know")
     raise UnknownEntry(f"entry {index} of Consul's log is a command of type {kind}: {reason}")
+
+
+def _translate_transaction(command: bytes) -> bytes:
+    """Mark the writes of nodes, which Consul finds by their names, and lictor's log by their IDs."""
+    try:
+        request = unpack(TxnRequest, command[1:])
+    except WireError:
+        return command  # The state machine reports it.
+    ops = list(request.ops or ())
+    for position, op in enumerate(ops):
+        if op.node is not None and op.node.verb != "get":
+            ops[position] = msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, by_name=True))
+    if ops == (request.ops or []):
+        return command
+    return encode_command(CommandType.TXN, msgspec.structs.replace(request, ops=ops))
 
 
 def _encode_chunk(index: int, term: int, data: bytes, extensions: bytes) -> bytes:

@@ -96,3 +96,13 @@ def test_extensions_other_than_chunks_are_rejected(extension: bytes) -> None:
 def test_unknown_suffrage_values_are_rejected() -> None:
     with pytest.raises(UnknownEntry, match="a suffrage"):
         decode_configuration(configuration(("a", "10.0.0.1:8300", 3)))
+
+
+@pytest.mark.parametrize(("verb", "remaining"), [("delete", "current"), ("cas", "other")])
+def test_a_transaction_finds_a_node_by_its_name(verb, remaining):
+    fsm, node = Fsm(), {"ID": "00000000-0000-4000-8000-000000000001", "Address": "192.0.2.1"}
+    for index, (verb_of_op, name) in enumerate((("set", "current"), (verb, "other")), 1):
+        ops = [{"Node": {"Verb": verb_of_op, "Node": {**node, "Node": name}}}]
+        command = bytes([CommandType.TXN]) + msgpack.packb({"Ops": ops}, use_bin_type=False)
+        assert not fsm.apply(index, 1, translate_entry(LogEntry(index, 1, 0, command)).data).errors
+    assert [row.node for row in fsm.store.catalog.nodes_with_id(node["ID"])] == [remaining]
