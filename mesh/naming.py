@@ -340,8 +340,8 @@ def is_peered_sni(server_name: str, trust_domain: str) -> bool:
 
 def peer_in_sni(server_name: str) -> str | None:
     """Return the `peer` of a name from `peered_sni`; None if it has too few labels."""
-    labels = server_name.split(".")
-    return labels[3] if len(labels) > 5 else None
+    labels = server_name.rpartition(".external.")[0].split(".")
+    return labels[-1] if len(labels) > 3 else None
 
 
 def servers_name(datacenter: str, domain: str = TOP_LEVEL_DOMAIN) -> str:

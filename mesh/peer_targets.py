@@ -6,6 +6,7 @@ the peer, and the sidecar that trusts the peer must agree on the result.
 
 from typing import Any, NamedTuple
 
+from mesh import naming
 from mesh.chains import compile_chain
 from mesh.exports import NEVER_EXPORTED, consuming_peers
 from mesh.lookup import Lookup, WithoutNamespaces
@@ -66,11 +67,15 @@ def calling_peers(entry: ExportedServicesConfigEntry | None, exported: ServiceRe
     return peers
 
 
-def find_dialed_service(exported: ServiceRef, target: PeerTarget, lookup: Lookup, datacenter: str) -> ServiceRef:
-    """Return the service whose server name a peer requests.
+def find_server_name(
+    exported: ServiceRef, target: PeerTarget, lookup: Lookup, datacenter: str, peer: str, trust_domain: str
+) -> str:
+    """Return the server name that a peer requests for an exported service.
 
-    It is the target's if that leads to the same instances, since a proxy of several services tells them apart by it.
+    It ends in the target's name, by which a proxy of several services tells them apart. If that name alone would lead
+    the gateway to other instances, the exported name precedes it.
     """
-    if target.service != exported and find_peer_target(target.service, lookup, datacenter) == target:
-        return target.service
-    return exported
+    name = naming.peered_sni(target.service, peer, trust_domain)
+    if target.service == exported or find_peer_target(target.service, lookup, datacenter) == target:
+        return name
+    return f"{naming.qualified_name(exported)}.{name}"

@@ -103,8 +103,8 @@ def cluster_message(cluster: Cluster) -> Message:
         message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(UNCHANGED_HTTP)
     elif cluster.protocol == "downstream":
         message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(_AS_DOWNSTREAM)
-    if cluster.wake_timeout and cluster.protocol not in ("tcp", "tunnel"):
-        _close_idle_connections(message, cluster)
+    if (cluster.wake_timeout or cluster.max_connection_age) and cluster.protocol not in ("tcp", "tunnel"):
+        _limit_connection_times(message, cluster)
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
         if cluster.has_unproxied:
@@ -126,13 +126,16 @@ def cluster_message(cluster: Cluster) -> Message:
     return message
 
 
-def _close_idle_connections(message: Message, cluster: Cluster) -> None:
-    """Keep unused HTTP connections only briefly: a service that starts on demand stays awake while one is open."""
+def _limit_connection_times(message: Message, cluster: Cluster) -> None:
+    """Limit for how long HTTP connections are kept."""
     options = http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={"http_protocol_options": {}})
     if HTTP_OPTIONS in message.typed_extension_protocol_options:
         message.typed_extension_protocol_options[HTTP_OPTIONS].Unpack(options)
-    seconds = _LOCAL_IDLE_TIMEOUT if cluster.tls is None else _REMOTE_IDLE_TIMEOUT
-    options.common_http_protocol_options.idle_timeout.CopyFrom(duration(seconds))
+    if cluster.wake_timeout:  # A service that starts on demand stays awake while a connection is open.
+        seconds = _LOCAL_IDLE_TIMEOUT if cluster.tls is None else _REMOTE_IDLE_TIMEOUT
+        options.common_http_protocol_options.idle_timeout.CopyFrom(duration(seconds))
+    if cluster.max_connection_age:
+        options.common_http_protocol_options.max_connection_duration.CopyFrom(duration(cluster.max_connection_age))
     message.typed_extension_protocol_options[HTTP_OPTIONS].CopyFrom(pack(options))
 
 

@@ -12,7 +12,7 @@ from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
-from mesh.peer_targets import calling_peers, find_dialed_service, find_peer_target
+from mesh.peer_targets import calling_peers, find_peer_target, find_server_name
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
@@ -203,9 +203,9 @@ def _add_exported_clusters(
         endpoints = next((candidate for candidate in candidates if candidate != ()), ())
         if endpoints == ():
             continue
-        for dialed in dict.fromkeys((exported, find_dialed_service(exported, target, lookup, datacenter))):
-            for peer in peers:
-                name = naming.peered_sni(dialed, peer, trust_domain)
+        for peer in peers:
+            advertised = find_server_name(exported, target, lookup, datacenter, peer, trust_domain)
+            for name in dict.fromkeys((naming.peered_sni(exported, peer, trust_domain), advertised)):
                 cluster = _local_cluster(name, target.service, resolvers.get(target.service), timeout)
                 draft.add_cluster(cluster, endpoints)
 

@@ -232,6 +232,8 @@ class Cluster(Part, frozen=True):
     """For "original-destination": each request names its destination, and gets a new connection."""
     is_transparent: bool = False
     """Whether requests keep their version and spelling, and idle connections are closed before the program would."""
+    max_connection_age: int = 0
+    """Seconds after which an HTTP connection takes no further requests; 0 for no limit."""
 
     @property
     def service_label(self) -> str:

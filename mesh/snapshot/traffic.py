@@ -87,6 +87,8 @@ from model.structs.routing import (
 
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
+PEER_CONNECTION_AGE = 30
+"""Seconds for which an HTTP connection to a peer takes new requests."""
 
 
 def alpn_protocols(protocol: AppProtocol) -> tuple[str, ...]:
@@ -456,6 +458,7 @@ class _ChainTranslator:
             has_unproxied=self._has_unproxied(target, endpoints or ()),
             wake_timeout=instances.wake_timeout,
             max_headers_kb=target.max_request_headers_kb,
+            max_connection_age=self._max_connection_age(target),
             extensions=cluster_extensions(
                 self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
             ),
@@ -464,6 +467,14 @@ class _ChainTranslator:
             called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
             cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
         self._draft.add_cluster(cluster, endpoints)
+
+    def _max_connection_age(self, target: DiscoveryTarget) -> int:
+        """Return when connections are replaced: a peer's gateway chooses an instance only once for each."""
+        if not target.peer or self._protocol == "tcp":
+            return 0
+        if self._protocol != "http" and self._options.limits.connections:
+            return 0  # Old connections that long streams keep open would use up the limit.
+        return PEER_CONNECTION_AGE
 
     def _has_unproxied(self, target: DiscoveryTarget, endpoints: Sequence[Endpoint]) -> bool:
         """Return whether a cluster needs plain text. A sidecar's is prepared, so that no rollout replaces it."""

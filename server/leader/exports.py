@@ -10,7 +10,7 @@ from mesh import naming
 from mesh.exports import allowed_callers
 from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity
-from mesh.peer_targets import calling_peers, find_dialed_service, find_peer_target
+from mesh.peer_targets import calling_peers, find_peer_target, find_server_name
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
@@ -88,7 +88,7 @@ def _exported_proxies(
         namespace_decisions=namespace_decisions or None,
         ports=ports or None,
         protocol=settings.string("protocol") or "tcp",
-        sni=[naming.peered_sni(find_dialed_service(exported, target, lookup, datacenter), peer, trust_domain)],
+        sni=[find_server_name(exported, target, lookup, datacenter, peer, trust_domain)],
         spiffe_id=[
             naming.service_uri(service, datacenter, trust_domain),
             GatewayIdentity(trust_domain, datacenter).uri,

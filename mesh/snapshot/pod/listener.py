@@ -125,7 +125,7 @@ def _compose_service(draft: Draft, authorization: Authorization, at_ports: dict[
     ]
     server_name = naming.service_sni(service, draft.datacenter, trust_domain)
     of_peers = (naming.peered_sni(service, peer, trust_domain) for peer, _ in authorization.peers)
-    server_names = dict.fromkeys(item.lower() for item in (server_name, f"*.{server_name}", *of_peers))
+    server_names = dict.fromkeys(item.lower() for name in (server_name, *of_peers) for item in (name, f"*.{name}"))
     return _Service(draft, authorization, ports, chains, tuple(server_names))
 
 

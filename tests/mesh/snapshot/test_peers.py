@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 
+from mesh.envoy.clusters import HTTP_OPTIONS, cluster_message
 from mesh.snapshot.parts import Endpoint
 from model.codec.wire import from_wire
 from model.commands import CommandType, encode_command
@@ -143,6 +145,20 @@ async def test_a_service_of_a_peer_is_called_by_its_own_names_through_its_gatewa
     assert f"spiffe://{THEIRS}/ns/default/dc/dc9/svc/web" in tls.identities
     assert [(one.address, one.port) for one in snapshot.endpoints[name]] == [("203.0.113.1", 8443)]
     assert [one.peer for one in snapshot.trust] == ["", "east"]
+
+
+@pytest.mark.parametrize(
+    ("protocol", "limits", "seconds"), [("tcp", {}, 0), ("http", {}, 30), ("grpc", {"max_connections": 2}, 0)]
+)
+async def test_http_connections_to_a_peer_are_replaced(protocol, limits, seconds) -> None:
+    here = await _imported()
+    config = {"protocol": protocol, "limits": limits}
+    upstream = {"DestinationName": "web", "DestinationPeer": "east", "LocalBindPort": 9000, "Config": config}
+    snapshot = await here.compose(await here.sidecar("client", Upstreams=[upstream]))
+    (to_peer,) = (one for one in snapshot.clusters if one.service == "web")
+    options = HttpProtocolOptions()
+    cluster_message(to_peer).typed_extension_protocol_options[HTTP_OPTIONS].Unpack(options)
+    assert options.common_http_protocol_options.max_connection_duration.seconds == seconds
 
 
 async def test_peer_services_have_their_own_virtual_addresses() -> None:
