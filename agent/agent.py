@@ -152,7 +152,7 @@ class Agent:
             lambda: self.delegate.gossip.size,
             self._has_namespaces,
         )
-        checks_caller = NamespacedCaller(self.agent_caller, self._has_namespaces)
+        checks_caller = NamespacedCaller(self.delegate, self._has_namespaces)
         self.registrations = Registrations(config, self.local, data.path, self.node_id, checks_caller, self._reads_http)
         self.checks = self.registrations.checks
         defaults_caller = NamespacedCaller(self.delegate, self._has_namespaces)

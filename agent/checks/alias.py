@@ -1,6 +1,8 @@
 """Alias checks: they mirror the health of another service or node of the datacenter."""
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
@@ -24,6 +26,9 @@ class Local(Protocol):
 
     def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
         """Return the checks of a service (`THE_NODE` for the node's own)."""
+
+    def alias_tokens(self, check_id: ScopedID) -> Sequence[str]:
+        """Return the tokens with which an alias may read another node. Their number is fixed for each check."""
 
     async def wait_for_change(self, seconds: float) -> None:
         """Wait for a change, at most `seconds`."""
@@ -88,41 +93,69 @@ def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
     return [check for check in checks if not check.service_id and check.type != "alias"]
 
 
-def follow_remote(
+class _RemoteResult(NamedTuple):
+    result: Result
+    is_found: bool = False
+
+
+async def follow_remote(
     check_id: ScopedID, check: CheckType, context: AliasContext, update: Callable[[str, str], None]
-) -> LongPoll[Result]:
-    """Create a long poll for an alias of another node; `update(status, output)` is called with every result."""
+) -> None:
+    """Mirror a service or node elsewhere, as the first of the check's tokens that finds it sees it."""
+    positions = range(len(context.local.alias_tokens(check_id)))
+    results: dict[int, _RemoteResult] = {}
+
+    def on_result(position: int, result: _RemoteResult) -> None:
+        results[position] = result
+        if len(results) == len(positions):
+            chosen = next((results[other] for other in positions if results[other].is_found), results[0])
+            update(*chosen.result)
+
+    polls = (_create_poll(check_id, check, context, position, partial(on_result, position)) for position in positions)
+    await asyncio.gather(*(poll.run() for poll in polls))
+
+
+def _create_poll(
+    check_id: ScopedID, check: CheckType, context: AliasContext, position: int, update: Callable[[_RemoteResult], None]
+) -> LongPoll[None]:
+    """Create the long poll for the token at a position."""
+    failures = 0
 
     def request() -> NodeSpecificRequest:
         return NodeSpecificRequest(
-            node=check.alias_node, datacenter=context.datacenter, allow_stale=True, namespace=check_id.namespace
+            node=check.alias_node,
+            datacenter=context.datacenter,
+            allow_stale=True,
+            namespace=check_id.namespace,
+            token=context.local.alias_tokens(check_id)[position],
         )
 
-    async def evaluate(reply: IndexedHealthChecks) -> Result:
+    async def evaluate(reply: IndexedHealthChecks) -> None:
+        nonlocal failures
         services_reply = await context.caller.call("Catalog.NodeServiceList", request())
-        result = evaluate_remote(check_id, check, reply.health_checks or [], services_reply.node_services)
-        update(*result)
-        return result
+        failures = 0
+        update(_evaluate_remote(check_id, check, reply.health_checks or [], services_reply.node_services))
 
     def on_error(error: Exception) -> None:
-        update(CRITICAL, f"Failed to watch the aliased service: {error}")
+        nonlocal failures
+        failures += 1
+        if failures > 1:  # A single one, as at a server's restart, says nothing about the service.
+            update(_RemoteResult((CRITICAL, f"Failure checking aliased node or service: {error}")))
 
-    description = f"the checks behind {check_id}"
-    return LongPoll(
-        context.caller, "Health.NodeChecks", request, evaluate, description, on_error, PollSettings(longest_pause=60.0)
-    )
+    description, settings = f"the checks behind {check_id}", PollSettings(wait=60.0, longest_pause=60.0)
+    return LongPoll(context.caller, "Health.NodeChecks", request, evaluate, description, on_error, settings)
 
 
-def evaluate_remote(
+def _evaluate_remote(
     check_id: ScopedID, check: CheckType, checks: Sequence[HealthCheck], services: NodeServiceList
-) -> Result:
+) -> _RemoteResult:
     """Return the status of an alias, from all checks and services of the other node."""
     if services.node is None:
-        return CRITICAL, f"Node {check.alias_node} could not be found"
+        return _RemoteResult((CRITICAL, f"Node {check.alias_node} could not be found"))
     aliased = _aliased_key(check_id, check)
     matches = [item for item in checks if owner_key(item) == aliased]
     if check.alias_service:
         if all(service_key(item) != aliased for item in services.services or ()):
-            return service_not_found(check)
+            return _RemoteResult(service_not_found(check))
         matches += _node_checks(checks)
-    return worst_result(check_id, matches)
+    return _RemoteResult(worst_result(check_id, matches), is_found=True)

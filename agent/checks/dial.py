@@ -5,7 +5,7 @@ import ssl
 from typing import Any
 
 from eventloop.resolver import connection_target
-from http_client.connection import Connection, describe_address, open_connection
+from http_client.connection import TLS_SHUTDOWN_TIMEOUT, Connection, describe_address, open_connection
 from model.go.errors import dial_text, parse_endpoint
 from rpc.contexts import tls_name
 
@@ -27,7 +27,10 @@ async def dial(address: str, context: ssl.SSLContext | None = None, server_name:
         host, port = parse_endpoint(address)
     except ValueError as error:
         raise DialError(f"dial tcp: {error}") from None
-    tls_options: dict[str, Any] = {"ssl": context, "server_hostname": tls_name(server_name or host)} if context else {}
+    tls_options: dict[str, Any] = {}
+    if context is not None:
+        name = tls_name(server_name or host)
+        tls_options = {"ssl": context, "server_hostname": name, "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT}
     try:
         options = await connection_target(host, port)
         return await open_connection(asyncio.get_running_loop().create_connection, **options, **tls_options)

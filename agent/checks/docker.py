@@ -104,38 +104,37 @@ class _Engine:
 
     async def run(self, container: str, command: list[str], output: OutputTail) -> int:
         """Run a command in a container; returns its exit code. Raises DockerError."""
-        quoted_name = f'"{container}"'
         options = {"AttachStdin": False, "AttachStdout": True, "AttachStderr": True, "Tty": False, "Cmd": command}
         failures = {
-            404: f"create exec failed for unknown container {quoted_name}",
-            409: f"create exec failed since container {quoted_name} is paused or stopped",
+            404: f"create exec failed for unknown container {container}",
+            409: f"create exec failed since container {container} is paused or stopped",
         }
         path = f"/containers/{quote(container, safe='')}/exec"
         created = await self._request_json(
-            "POST", path, 201, f"create exec failed for container {quoted_name}", failures, options
+            "POST", path, 201, f"create exec failed for container {container}", failures, options
         )
         exec_id = str(created.get("Id", ""))
         if not exec_id:
-            raise DockerError(f"create exec failed for container {quoted_name}: the engine returned no exec id")
-        await self._start(exec_id, quoted_name, output)
-        failure = f"inspect exec failed for container {quoted_name}"
-        failures = {404: f'{failure}: invalid exec id "{exec_id}"'}
+            raise DockerError(f"create exec failed for container {container}: the engine returned no exec id")
+        await self._start(exec_id, container, output)
+        failure = f"inspect exec failed for container {container}"
+        failures = {404: f"{failure}: invalid exec id {exec_id}"}
         state = await self._request_json("GET", f"/exec/{quote(exec_id, safe='')}/json", 200, failure, failures)
         code = state.get("ExitCode")
         if state.get("Running") or not isinstance(code, int):
             raise DockerError(f"{failure}: the program is still running")
         return code
 
-    async def _start(self, exec_id: str, quoted_name: str, output: OutputTail) -> None:
-        failure = f"start exec failed for container {quoted_name}"
+    async def _start(self, exec_id: str, container: str, output: OutputTail) -> None:
+        failure = f"start exec failed for container {container}"
         frames = Demultiplexer()
         path = f"/exec/{quote(exec_id, safe='')}/start"
         try:
             async with self._send("POST", path, {"Detach": False, "Tty": False}) as response:
                 if response.status == 404:
-                    raise DockerError(f'{failure}: invalid exec id "{exec_id}"')
+                    raise DockerError(f"{failure}: invalid exec id {exec_id}")
                 if response.status == 409:
-                    raise DockerError(f"start exec failed since container {quoted_name} is paused or stopped")
+                    raise DockerError(f"start exec failed since container {container} is paused or stopped")
                 if response.status not in (101, 200):
                     raise DockerError(f"{failure} with status {response.status}: {await _read_beginning(response)}")
                 received = 0

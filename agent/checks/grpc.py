@@ -19,9 +19,8 @@ from h2.exceptions import ProtocolError
 from agent.checks.dial import DialError
 from agent.checks.http import USER_AGENT
 from agent.checks.http2 import run_exchange
-from agent.checks.probe import DEFAULT_TIMEOUT, ProbeContext, Result
+from agent.checks.probe import ProbeContext, Result, probe_timeout
 from model.codec.protobuf import UINT64, Message, ProtobufError
-from model.go.durations import SECOND
 from model.go.errors import split_address
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
@@ -29,7 +28,7 @@ from rpc.grpc.client_connection import create_http2_client
 from rpc.grpc.frames import GracefulGoAwayFilter
 
 SERVING = 1
-NOT_HEALTHY = "gRPC application didn't report service healthy"
+_SERVING_STATUSES = {0: "UNKNOWN", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 MAX_MESSAGE = 65536
 _STATUS_NAMES = (
     *("OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound", "AlreadyExists"),
@@ -84,6 +83,7 @@ class HealthCall:
         ]
         self._gentle_end = GracefulGoAwayFilter(1)
         self._service = service
+        self._target = f"{authority}/{service}" if service else authority
         self._response = bytearray()
         self._response_headers: dict[str, str] = {}
         self.is_finished = False
@@ -147,15 +147,18 @@ class HealthCall:
         if code != "0":
             return format_status(int(code[:6]), unquote(self._response_headers.get("grpc-message", "")))
         try:
-            return "" if decode_response(bytes(self._response)) == SERVING else NOT_HEALTHY
+            status = decode_response(bytes(self._response))
         except ProtobufError as error:
             return format_status(13, f"grpc: failed to unmarshal the received message: {error}")
+        if status == SERVING:
+            return ""
+        return f"gRPC {self._target} serving status: {_SERVING_STATUSES.get(status, status)}"
 
 
 async def probe_grpc(check: CheckType, tools: ProbeContext) -> Result:
     """Run a gRPC check once; the part of the target after the first `/` is the name of the service."""
     address, _, service = check.grpc.partition("/")
-    seconds = check.timeout / SECOND if check.timeout > 0 else DEFAULT_TIMEOUT
+    seconds = probe_timeout(check)
     call = HealthCall(address, service, check.grpc_use_tls, seconds)
     try:
         context, name = None, ""

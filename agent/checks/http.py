@@ -1,6 +1,7 @@
 """HTTP checks: 2xx passes, 429 warns, everything else fails."""
 
 import asyncio
+import re
 
 from agent.checks.probe import OutputTail, ProbeContext, Result, probe_timeout
 from agent.config.urls import redact_password
@@ -14,6 +15,8 @@ USER_AGENT = "Consul Health Check"
 MAX_BODY = 4 << 20
 """Maximum bytes read from a response; the last of them become the check's output."""
 MAX_REDIRECTS = 10
+_EMPTY_HOST = re.compile(r"^\w+://(?=:\d+(?:[/?]|$))")
+"""As in `http://:8080/`, which means this host."""
 
 
 async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
@@ -21,7 +24,9 @@ async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
     redacted = redact_password(check.http)
     method = check.method or "GET"
     failure_prefix = f'{method.capitalize()} "{redacted}": '
-    request = Request(method, check.http, _compose_headers(check), check.body.encode())
+    request = Request(
+        method, _EMPTY_HOST.sub(r"\g<0>127.0.0.1", check.http), _compose_headers(check), check.body.encode()
+    )
     redirects = 0 if check.disable_redirects else MAX_REDIRECTS
     try:
         tls = None
@@ -44,9 +49,10 @@ async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
 
 def _compose_headers(check: CheckType) -> list[tuple[str, str]]:
     headers = [(name, value) for name, values in (check.header or {}).items() for value in values or ()]
-    present = {name.lower() for name, _ in headers}
-    defaults = (("User-Agent", USER_AGENT), ("Accept", "text/plain, text/*, */*"))
-    return [*headers, *((name, value) for name, value in defaults if name.lower() not in present)]
+    for name, default in (("User-Agent", USER_AGENT), ("Accept", "text/plain, text/*, */*")):
+        if not any(value for given, value in headers if given.lower() == name.lower()):
+            headers = [header for header in headers if header[0].lower() != name.lower()] + [(name, default)]
+    return headers
 
 
 async def _read_body(response: Response, limit: int, end: float | None) -> str:

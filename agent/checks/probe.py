@@ -15,6 +15,10 @@ DEFAULT_OUTPUT_LIMIT = 4096
 """Bytes of output that are kept unless the agent or the check sets another limit."""
 
 
+class ProbeAborted(Exception):
+    """A probe ended without a result. Its check is critical, whatever the thresholds; the text is the output."""
+
+
 @dataclass(frozen=True)
 class AgentTls:
     """The agent's own certificate and CAs, for services that require a client certificate."""
@@ -24,6 +28,7 @@ class AgentTls:
     cert_file: str = ""
     key_file: str = ""
     server_name: str = ""
+    node_name: str = ""
 
 
 @dataclass
@@ -41,6 +46,10 @@ class ProbeContext:
     def server_name(self, check: CheckType, host: str) -> str:
         """Return the name that a server's certificate must be valid for."""
         return check.tls_server_name or (self.tls.server_name if self.tls else "") or host
+
+    def fallback_name(self, check: CheckType) -> str:
+        """Return a second name to try if TLS fails: with the agent's TLS settings, a service may use its node's."""
+        return self.tls.node_name if self.tls and not self.server_name(check, "") else ""
 
     def tls_context(self, check: CheckType, protocol: str = "") -> ssl.SSLContext:
         """Return the TLS context of a check; `protocol` is offered by ALPN.
@@ -69,15 +78,12 @@ class ProbeContext:
 
 
 Probe = Callable[[CheckType, ProbeContext], Awaitable[Result]]
-"""Runs a check once."""
+"""Runs a check once. May raise ProbeAborted."""
 
 
 def probe_timeout(check: CheckType, default: float = DEFAULT_TIMEOUT) -> float:
-    """Return the seconds that a probe may take: the check's timeout, or `default` limited to its interval."""
-    if check.timeout > 0:
-        return check.timeout / SECOND
-    interval = check.interval / SECOND
-    return min(default, interval) if interval > 0 else default
+    """Return the seconds that a probe may take, which may be more than its interval."""
+    return check.timeout / SECOND if check.timeout > 0 else default
 
 
 class OutputTail:

@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable
 from functools import partial
 
+import msgspec
+
 from agent.checks import alias
 from agent.checks.alias import AliasContext
 from agent.checks.docker import probe_docker
@@ -13,7 +15,7 @@ from agent.checks.grpc import probe_grpc
 from agent.checks.h2ping import probe_h2ping
 from agent.checks.http import probe_http
 from agent.checks.os_service import probe_os_service
-from agent.checks.probe import Probe, ProbeContext, Result, truncate_output
+from agent.checks.probe import Probe, ProbeAborted, ProbeContext, Result, truncate_output
 from agent.checks.script import probe_script
 from agent.checks.tcp import probe_tcp
 from agent.checks.thresholds import Thresholds
@@ -22,6 +24,7 @@ from agent.config.definitions.checks import MIN_INTERVAL, check_kind, is_alias
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from model.go.durations import SECOND
+from model.go.errors import WRONG_NAME
 from model.kinds import CRITICAL, PASSING
 from model.scoped_ids import ScopedID
 from model.structs.catalog import CheckType
@@ -141,7 +144,7 @@ class CheckRunner:
         return len(self._check_tasks), len(self._timers)
 
     def set_status(self, check_id: ScopedID, status: str) -> None:
-        """Set the current status, from which a check's thresholds start counting."""
+        """Set the current status, so that only a change of it is logged."""
         self._status[check_id] = status
 
     def is_ttl(self, check_id: ScopedID) -> bool:
@@ -172,7 +175,7 @@ class CheckRunner:
     async def _run_alias(self, check_id: ScopedID, check: CheckType) -> None:
         """Run an alias check; a local one is evaluated again after every change of the agent's checks."""
         if not alias.is_local(check, self._alias_context):
-            await alias.follow_remote(check_id, check, self._alias_context, partial(self._on_result, check_id)).run()
+            await alias.follow_remote(check_id, check, self._alias_context, partial(self._on_result, check_id))
             return
         local = self._alias_context.local
         while True:
@@ -201,27 +204,46 @@ class CheckRunner:
             spread = INITIAL_SPREAD if eager else interval
         await asyncio.sleep(random.random() * spread)
         while True:
-            result, output = await self._run_probe(probe, check_id, self._reroute(check_id, check))
-            previous = self._status.get(check_id, CRITICAL)
-            status = thresholds.next_status(result, previous)
-            if status != previous:
-                level = logging.INFO if status == PASSING else logging.WARNING
-                log.log(level, "Check is now %s: check=%s", status, check_id)
-            self._status[check_id] = status
-            self._on_result(check_id, status, output)
+            try:
+                result, output = await self._run_probe(probe, check_id, self._reroute(check_id, check))
+                status = thresholds.count(result)
+            except ProbeAborted as error:
+                status, output = CRITICAL, str(error)
+            if status is not None:
+                self._report(check_id, status, output)
             eager_runs = 0 if status == PASSING else max(0, eager_runs - 1)
             pause = random.uniform(spread, interval) if immediately else interval
             await asyncio.sleep(min(pause, EAGER_INTERVAL) if eager_runs else pause)
             immediately = False
 
+    def _report(self, check_id: ScopedID, status: str, output: str) -> None:
+        if status != self._status.get(check_id, CRITICAL):
+            level = logging.INFO if status == PASSING else logging.WARNING
+            log.log(level, "Check is now %s: check=%s", status, check_id)
+        self._status[check_id] = status
+        self._on_result(check_id, status, output)
+
     async def _run_probe(self, probe: Probe, check_id: ScopedID, check: CheckType) -> Result:
         try:
-            return await probe(check, self.tools)
+            status, output = await probe(check, self.tools)
+            if status == CRITICAL and (name := self.tools.fallback_name(check)) and _is_refused_name(check, output):
+                return await probe(msgspec.structs.replace(check, tls_server_name=name), self.tools)
+            return status, output
+        except ProbeAborted:
+            raise
         except Exception as error:
             log.exception("cannot run a check: check=%s", check_id)
             return CRITICAL, f"the check itself failed: {error}"
 
 
+def _is_refused_name(check: CheckType, output: str) -> bool:
+    """Return whether a probe failed because the server has no certificate for the requested name."""
+    has_foreign_output = bool(check.script_args) or output.startswith("HTTP ")
+    return not has_foreign_output and (WRONG_NAME in output or "unrecognized name" in output)
+
+
 def format_expiry(last: str) -> str:
     """Return the output of an expired TTL check; `last` is its last output."""
-    return f"TTL expired (last output before timeout follows): {last}" if last else "TTL expired"
+    if not last or last.startswith("TTL expired"):
+        return "TTL expired"
+    return f"TTL expired (last output before timeout follows): {last}"

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from agent.checks.probe import OutputTail, ProbeContext, Result
+from agent.checks.probe import OutputTail, ProbeAborted, ProbeContext, Result
 from eventloop.programs import run_program
 from model.go.durations import SECOND, format_duration
 from model.go.errors import file_text, system_text
@@ -14,10 +14,10 @@ STATUS_OF = {0: PASSING, 1: WARNING}
 
 
 async def probe_script(check: CheckType, tools: ProbeContext) -> Result:
-    """Run a script check once. After the timeout, the program and all of its child processes are killed."""
+    """Run a script check once. Raises ProbeAborted; at the timeout, the program and its child processes are killed."""
     arguments = list(check.script_args or ())
     if not arguments[0]:
-        return CRITICAL, "exec: no command"
+        raise ProbeAborted("exec: no command")
     limit = check.timeout if check.timeout > 0 else SCRIPT_TIMEOUT
     output = OutputTail(tools.output_limit(check))
     try:
@@ -27,11 +27,11 @@ async def probe_script(check: CheckType, tools: ProbeContext) -> Result:
             code = await program.wait()
     except TimeoutError:
         suffix = f"\n\n{output.text_with_note()}" if output.total else ""
-        return CRITICAL, f"Timed out ({format_duration(limit)}) running check{suffix}"
+        raise ProbeAborted(f"Timed out ({format_duration(limit)}) running check{suffix}") from None
     except OSError as error:
-        return CRITICAL, _describe_start_error(arguments[0], error)
+        raise ProbeAborted(_describe_start_error(arguments[0], error)) from None
     except ValueError as error:  # A NUL in an argument.
-        return CRITICAL, f"exec: {error}"
+        raise ProbeAborted(f"exec: {error}") from None
     return STATUS_OF.get(code, CRITICAL), output.text_with_note()
 
 

@@ -24,5 +24,6 @@ async def probe_tcp(check: CheckType, tools: ProbeContext) -> Result:
         return CRITICAL, f"tls handshake {check.tcp}: {error}" if error.tls else str(error)
     except (OSError, ValueError) as error:
         return CRITICAL, f"dial tcp: {error}"
-    connection.abort()
-    return PASSING, f"TCP connect {check.tcp}: Success"
+    connection.close()  # Servers log an error if TLS ends without its closing message.
+    protocol = "TCP+TLS" if check.tcp_use_tls else "TCP"
+    return PASSING, f"{protocol} connect {check.tcp}: Success"

@@ -9,11 +9,9 @@ from model.go.errors import dial_text, io_text, parse_endpoint
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 
-PAYLOAD = b"consul health check"
-
 
 async def probe_udp(check: CheckType, tools: ProbeContext) -> Result:
-    """Run a UDP check once: send a datagram, and wait for a response, an error, or the timeout."""
+    """Run a UDP check once: send an empty datagram, and wait for a response, an error, or the timeout."""
     try:
         host, port = parse_endpoint(check.udp, "udp")
     except ValueError as error:
@@ -36,14 +34,14 @@ async def _exchange(client: socket.socket, check: CheckType) -> Result:
     loop = asyncio.get_running_loop()
     local, remote = _format_address(client.getsockname()), _format_address(client.getpeername())
     try:
-        await loop.sock_sendall(client, PAYLOAD)
+        client.send(b"")
     except OSError as error:
         return CRITICAL, io_text("write", "udp", local, remote, error)
     try:
         async with asyncio.timeout(probe_timeout(check)):
             await loop.sock_recv(client, 1)
     except TimeoutError:
-        pass  # Most services do not respond to an invalid datagram.
+        pass  # Most services do not respond to an empty datagram.
     except OSError as error:
         return CRITICAL, io_text("read", "udp", local, remote, error)
     return PASSING, f"UDP connect {check.udp}: Success"

@@ -22,7 +22,7 @@ from model.structs.catalog import CheckType, ExposePath
 log = logging.getLogger("lictor.agent")
 
 _GRPC_PATH = "/grpc.health.v1.Health/Check"
-_AUTHORITY = re.compile(r"(?<=://)[^/?#]*")
+_HOST_AND_PORT = re.compile(r"(?:(?<=://)|(?<=@))[^/?#@]*(?=[/?#]|$)")
 
 
 class _ExposedCheck(NamedTuple):
@@ -122,7 +122,7 @@ class ExposedChecks:
             return check
         address = format_address(find_bind_address(proxy) or proxy.address or "127.0.0.1", exposed.port)
         if check.http:
-            return msgspec.structs.replace(check, http=_AUTHORITY.sub(address, check.http, count=1))
+            return msgspec.structs.replace(check, http=_HOST_AND_PORT.sub(address, check.http, count=1))
         _, slash, service = check.grpc.partition("/")
         return msgspec.structs.replace(check, grpc=f"{address}{slash}{service}")
 

@@ -24,7 +24,7 @@ from eventloop.offload import run_or_offload
 from eventloop.tasks import Tasks
 from mesh.services.central_defaults import EffectiveProxy
 from mesh.services.stopped_agents import stopping_check
-from model.errors import ClusterUnavailable, NoLeader, OtherBytesExceeded, RpcError
+from model.errors import AccessDenied, ClusterUnavailable, NoLeader, OtherBytesExceeded, RpcError
 from model.kinds import PASSING
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
@@ -134,6 +134,16 @@ class LocalState:
         """Return the token that registers a check with the catalog."""
         token = self._check_tokens.get(check_id)
         return token or self._tokens.registration_token(from_file=check_id in self.checks_from_files)
+
+    @property
+    def agent_token(self) -> str:
+        """The token for the agent's own calls."""
+        return self._tokens.agent
+
+    def alias_tokens(self, check_id: ScopedID) -> tuple[str, ...]:
+        """Return the tokens with which an alias may read another node. The author of a file has the agent's, too."""
+        token = self._check_tokens.get(check_id) or self._tokens.default
+        return (token, self._tokens.agent) if check_id in self.checks_from_files else (token,)
 
     def own_tokens(self) -> tuple[Mapping[ScopedID, str], Mapping[ScopedID, str]]:
         """Return the tokens of the services, and of the checks, that were registered with one."""
@@ -541,16 +551,26 @@ class LocalState:
         if update_node and services and all(service_id in self._postponed for service_id in services):
             await attempt.attempt(f"node={self.node.node}", self._register_node)
 
+    async def _register(self, service: NodeService | None, checks: list[HealthCheck], skip: bool, token: str) -> None:
+        """Register a service or checks; unless `skip` is set, also update the node if the token may do that."""
+        try:
+            await self._catalog.register(self.node, service, checks, skip, token)
+        except AccessDenied as error:
+            if skip:
+                raise
+            await self._catalog.register(self.node, service, checks, True, token)
+            log.warning("node=%s is blocked by ACLs: %s", self.node.node, error.text)
+
     async def _register_service(self, service: NodeService, checks: list[HealthCheck], skip: bool) -> None:
         service_id = service_key(service)
-        await self._catalog.register(self.node, service, checks, skip, self.service_token(service_id))
+        await self._register(service, checks, skip, self.service_token(service_id))
         self._postponed.discard(service_id)
         if self.services.get(service_id) is service:
             self._recently_registered.discard(service_id)
         log.info("Synced service: service=%s", service_id)
 
     async def _register_check(self, check: HealthCheck, skip: bool) -> None:
-        await self._catalog.register(self.node, None, [check], skip, self.check_token(check_key(check)))
+        await self._register(None, [check], skip, self.check_token(check_key(check)))
         log.debug("Synced check: check=%s", check_key(check))
 
     async def _sync_health(self, service_id: ScopedID) -> bool:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import ssl
 
+WRONG_NAME = "x509: certificate is not valid for"
 UNKNOWN_AUTHORITY = "x509: certificate signed by unknown authority"
 _UNKNOWN_AUTHORITY = ("self-signed certificate", "self signed certificate", "unable to get local issuer certificate")
 _GO_TEXTS = {errno.ETIMEDOUT: "connection timed out", errno.EHOSTUNREACH: "no route to host"}
@@ -85,7 +86,7 @@ def tls_text(error: ssl.SSLError) -> str:
             return f"x509: certificate has expired or is not yet valid: current time {now}"
         if "Hostname mismatch" in reason or "IP address mismatch" in reason:
             name = reason.partition("'")[2].partition("'")[0]
-            return f"x509: certificate is not valid for {name}"
+            return f"{WRONG_NAME} {name}"
         return f"x509: {reason}"
     reason = (error.reason or str(error)).replace("_", " ").lower()
     if reason in ("wrong version number", "record layer failure", "packet length too long", "http request"):

@@ -46,7 +46,8 @@ SUBJECTS = {
     "docs": ("docs", "*.md"),
     "drop_in": (
         *("agent/checks", "agent/cli", "agent/config", "agent/http", "agent/security", "agent/services"),
-        *("mesh", "model", "rpc", "server"),
+        *("agent/*.py", "agent/cluster", "agent/dns", "agent/host", "agent/telemetry", "agent/watches"),
+        *("kv", "mesh", "model", "rpc", "server"),
     ),
     "http": ("agent/http", "model/codec", "model/parsers", "server/endpoints"),
     "kubernetes": (
