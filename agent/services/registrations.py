@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import re
 import time
 from collections.abc import Callable, Container, Iterable
 from functools import partial
@@ -50,12 +51,15 @@ HOLD_REASON = "the first results of its checks"
 DELETION_REASON = "the deletion of its namespace"
 REAP_INTERVAL = 30.0
 PAUSED_OUTPUT = "Paused while the service sleeps"
+_DNS_LABEL = re.compile(r"[A-Za-z0-9-]{1,63}")
 
 
 def _probe_tools(config: Config) -> ProbeContext:
     agent_tls, tls = None, config.tls.internal_rpc
     if config.enable_agent_tls_for_checks:
-        agent_tls = AgentTls(tls.ca_file, tls.ca_path, tls.cert_file, tls.key_file, config.tls.server_name)
+        agent_tls = AgentTls(
+            tls.ca_file, tls.ca_path, tls.cert_file, tls.key_file, config.tls.server_name, config.node_name
+        )
     return ProbeContext(limit=config.check_output_max_size, tls=agent_tls)
 
 
@@ -384,6 +388,11 @@ class Registrations:
             self.identities[key] = identity
             if earlier is None and not self._config.workload_socket:
                 log.warning("A service's identity has no effect without workload_api.socket: service=%s", key)
+        if key not in self.local.services and not _DNS_LABEL.fullmatch(service.service):
+            log.warning(
+                "DNS clients may miss a service unless its name has up to 63 letters, digits and dashes: service=%s",
+                service.service,
+            )
         self.local.put_service(service, token)
 
     def _put_check(self, check: HealthCheck, definition: CheckType, token: str, from_file: bool = False) -> None:
@@ -401,6 +410,8 @@ class Registrations:
             if state is not None:
                 check = msgspec.structs.replace(check, status=state.status, output=state.output)
                 ttl = min(state.ttl, definition.ttl / SECOND)
+        if not from_file and check_id in self._critical_since:
+            self._critical_since[check_id] = time.monotonic()  # A service that starts again gets its full time.
         is_unchanged = self.local.definitions.get(check_id) == definition
         self.local.put_check(check, definition, token)
         if owner_key(check) in self._paused and not is_alias(definition):
@@ -492,7 +503,7 @@ class Registrations:
         # Without a candidate, no call is made. Nothing is removed unless a leader confirms the setting.
         if self.find_reapable(now, 1):
             with contextlib.suppress(RpcError):
-                args = DCSpecificRequest(datacenter=self._config.datacenter)
+                args = DCSpecificRequest(datacenter=self._config.datacenter, token=self.local.agent_token)
                 default = (await self._caller.call("Operator.Retention", args)).retention.dead_service_timeout
 
         def plan() -> Change:
@@ -541,7 +552,7 @@ class Registrations:
 
 def _add_parts(change: Change, parts: Iterable[ExpandedService], token: str) -> None:
     for part in parts:
-        change.services[service_key(part.service)] = part.service, token
+        change.services[service_key(part.service)] = part.service, part.token or token
         change.identities[service_key(part.service)] = part.identity
         for check, definition in part.checks:
-            change.checks[check_key(check)] = check, definition, token
+            change.checks[check_key(check)] = check, definition, part.token or token

@@ -136,7 +136,7 @@ def exposed_path_problems(paths: list[ExposePath]) -> list[str]:
             problems.append(f"expose.paths: invalid listener port: {path.listener_port}")
         if not 0 <= path.local_path_port <= 65535:
             problems.append(f"expose.paths: invalid local path port: {path.local_path_port}")
-        if path.protocol not in _EXPOSED_PROTOCOLS:
+        if path.protocol.lower() not in _EXPOSED_PROTOCOLS:
             problems.append(f"protocol '{path.protocol}' not supported for path: {path.path}, must be in: [http2 http]")
     return problems
 

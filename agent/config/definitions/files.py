@@ -11,7 +11,7 @@ from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
 from model.namespaces import Stored, partition_problem, spelled
 from model.scoped_ids import ScopedID
-from model.structs.catalog import CheckType, IdentitySelector, ServiceDefinition, Weights
+from model.structs.catalog import CheckType, ExposeConfig, IdentitySelector, ServiceDefinition, Weights
 
 
 class StandaloneCheck(NamedTuple):
@@ -102,6 +102,10 @@ def _convert_stanza(raw: dict[str, Any], cls: type[Wire]) -> dict[str, Any]:
             raise JsonError("identity must be one block; for another user, define another instance of the service")
         elif folded == "user" and cls is IdentitySelector and type(value) is int:
             converted["User"] = str(value)
+        elif folded == "kind" and cls is ServiceDefinition and value == "typical":
+            converted["Kind"] = ""
+        elif folded == "port" and cls is ExposeConfig:
+            continue  # It has no effect in Consul either.
         elif field is not None:
             converted[field.name] = _convert_value(value, field.kind)
         else:
@@ -148,5 +152,6 @@ def _convert_inline_check(raw: Any) -> Any:
     fields = _convert_stanza(raw, CheckType)
     if "ID" in fields:
         fields["CheckID"] = fields.pop("ID")
-    fields.pop("Token", None)
+    for key in ("ServiceID", "Token"):  # Those of the enclosing service apply.
+        fields.pop(key, None)
     return fields

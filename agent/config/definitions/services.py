@@ -53,6 +53,8 @@ class ExpandedService(NamedTuple):
     service: NodeService
     checks: list[tuple[HealthCheck, CheckType]]
     identity: IdentitySelector | None = None
+    token: str = ""
+    """The token of a sidecar that does not use its service's."""
 
 
 def create_check_row(
@@ -271,15 +273,12 @@ def _create_sidecar(
 ) -> ExpandedService:
     sidecar_id = f"{service.id}-sidecar-proxy"
     port = sidecar.port or free_port(ScopedID(sidecar_id, service.namespace))
-    configured_proxy = sidecar.proxy or ConnectProxyConfig()
+    configured_proxy = _with_local_target(sidecar.proxy or ConnectProxyConfig(), service)
     proxy = msgspec.structs.replace(
         configured_proxy,
         destination_service_name=configured_proxy.destination_service_name or service.service,
         destination_service_id=configured_proxy.destination_service_id or service.id,
-        local_service_address="" if service.socket_path else configured_proxy.local_service_address or "127.0.0.1",
-        local_service_port=0 if service.socket_path else configured_proxy.local_service_port or service.port,
         local_service_ports=configured_proxy.local_service_ports or service.ports,
-        local_service_socket_path=service.socket_path,
     )
     complete = msgspec.structs.replace(
         sidecar,
@@ -302,15 +301,31 @@ def _create_sidecar(
         raise DefinitionError(text.replace("Validation failed: ", "Failed Validation: "), error.status) from None
     checks = [] if is_empty(sidecar.check) else [sidecar.check]
     checks.extend(sidecar.checks or ())
-    return ExpandedService(row, create_checks(row, checks or default_sidecar_checks(row), node, scripts_allowed))
+    rows = create_checks(row, checks or default_sidecar_checks(row), node, scripts_allowed)
+    return ExpandedService(row, rows, token=sidecar.token)
+
+
+def _with_local_target(proxy: ConnectProxyConfig, service: NodeService) -> ConnectProxyConfig:
+    """Complete where a sidecar reaches its service, unless its definition says all of that."""
+    if proxy.local_service_socket_path or (proxy.local_service_address and proxy.local_service_port):
+        return proxy
+    if service.socket_path:
+        return msgspec.structs.replace(
+            proxy, local_service_address="", local_service_port=0, local_service_socket_path=service.socket_path
+        )
+    return msgspec.structs.replace(
+        proxy,
+        local_service_address=proxy.local_service_address or "127.0.0.1",
+        local_service_port=proxy.local_service_port or service.port,
+    )
 
 
 def default_sidecar_checks(sidecar: NodeService) -> list[CheckType]:
     """Return the default checks of a sidecar: its port, and an alias of its service."""
-    destination_id = sidecar.proxy.destination_service_id if sidecar.proxy is not None else ""
+    service_id = sidecar.id.removesuffix("-sidecar-proxy")
     host = sidecar.address or find_bind_address(sidecar) or sidecar.proxy.local_service_address or "127.0.0.1"
     address = format_address(host, sidecar.port)
     return [
         CheckType(name="Connect Sidecar Listening", tcp=address, interval=10 * SECOND),
-        CheckType(name=f"Connect Sidecar Aliasing {destination_id}", alias_service=destination_id),
+        CheckType(name=f"Connect Sidecar Aliasing {service_id}", alias_service=service_id),
     ]

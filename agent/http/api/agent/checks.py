@@ -13,7 +13,7 @@ from agent.http.api.agent.lookups import (
     resolve_id,
 )
 from agent.http.api.agent.presentation import filter_rows, unknown
-from agent.http.api.agent.registration_rights import require_check_id
+from agent.http.api.agent.registration_rights import choose_token, require_check_id
 from agent.http.api.agent.services import commit_and_sync, commit_within_quota
 from agent.http.descriptions import FILTER, NOTE, Operation
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
@@ -89,6 +89,7 @@ async def register_check(request: ApiRequest) -> ApiResponse:
     elif namespace and (service := find_service(request, authz, owner_id)) is not None:
         authz.require("service", "write", service.service)
         await require_namespace(request, namespace)
+    token = await choose_token(request, definition.token, agent.local.services.get(owner_id))
 
     def plan() -> Change:
         owner = find_service(request, authz, owner_id)
@@ -97,7 +98,7 @@ async def register_check(request: ApiRequest) -> ApiResponse:
         row = create_check_row(base, agent.config.node_name, owner, check_id, definition.name)
         require_check_owner(authz, row, agent.config.node_name)
         require_check_id(agent, authz, row)
-        return Change(checks={check_key(row): (row, base, definition.token or request.own_token)})
+        return Change(checks={check_key(row): (row, base, token)})
 
     return await commit_within_quota(request, plan)
 

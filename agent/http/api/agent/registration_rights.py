@@ -8,16 +8,34 @@ from agent.http.routing import ApiRequest
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_proxy, is_marked, mark_service, require_mesh_write
 from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner, require_reserved_id
-from model.errors import UnknownMethod
+from model.errors import AccessDenied, UnknownMethod
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.scoped_ids import ScopedID, check_key, service_key
-from model.structs.catalog import HealthCheck, service_names
+from model.structs.catalog import HealthCheck, NodeService, service_names
 from model.structs.catalog_rpc import DCSpecificRequest
 
 
-async def is_code_restricted(request: ApiRequest, authz: Authorizer, parts: Sequence[ExpandedService]) -> bool:
-    """Return whether the cluster forbids a token to register the code in these services; queried only if needed."""
-    if authz.allowed("mesh", "write") or not any(code_of_proxy(part.service.proxy) for part in parts):
+async def choose_token(request: ApiRequest, in_body: str, owner: NodeService | None) -> str:
+    """Return the token for the catalog: that in the body if it may write the service or node, else the request's."""
+    if not in_body:
+        return request.own_token
+    try:
+        authz = await request.agent.access.authorizer(in_body)
+        if owner is None:
+            authz.require("node", "write", request.agent.config.node_name)
+        else:
+            authz.within(owner.namespace).require("service", "write", owner.service)
+    except AccessDenied:
+        return request.own_token
+    return in_body
+
+
+async def is_code_restricted(
+    request: ApiRequest, authorizers: Sequence[Authorizer], parts: Sequence[ExpandedService]
+) -> bool:
+    """Return whether the cluster forbids tokens to register the code in their services; queried only if needed."""
+    pairs = zip(authorizers, parts, strict=True)
+    if all(authz.allowed("mesh", "write") or not code_of_proxy(part.service.proxy) for authz, part in pairs):
         return False
     args = DCSpecificRequest(datacenter=request.agent.config.datacenter)
     try:

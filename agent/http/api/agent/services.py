@@ -24,7 +24,7 @@ from agent.http.api.agent.lookups import (
     resolve_id,
 )
 from agent.http.api.agent.presentation import filter_rows, shown_service, unknown
-from agent.http.api.agent.registration_rights import authorize_service, is_code_restricted
+from agent.http.api.agent.registration_rights import authorize_service, choose_token, is_code_restricted
 from agent.http.descriptions import FILTER, HASH, WAIT, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change, Plan
@@ -109,7 +109,11 @@ async def register_service(request: ApiRequest) -> ApiResponse:
     checked_parts = _expand(request, definition)
     namespace = checked_parts[0].service.namespace
     authz = (await request.authorizer()).within(namespace)
-    restricts_code = await is_code_restricted(request, authz, checked_parts)
+    authorizers = [
+        (await agent.access.authorizer(part.token)).within(namespace) if part.token else authz for part in checked_parts
+    ]
+    restricts_code = await is_code_restricted(request, authorizers, checked_parts)
+    token = await choose_token(request, definition.token, checked_parts[0].service)
     replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
 
     if namespace:
@@ -121,8 +125,11 @@ async def register_service(request: ApiRequest) -> ApiResponse:
             raise NamespaceNotFound.of(namespace)
         # Another sidecar may have taken the port meanwhile.
         parts = checked_parts if len(checked_parts) == 1 else _expand(request, definition)
-        parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]
-        return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
+        parts = [
+            authorize_service(agent, authorizer, part, restricts_code)
+            for authorizer, part in zip(authorizers, parts, strict=True)
+        ]
+        return agent.registrations.plan_registration(parts, replace, token)
 
     return await commit_within_quota(request, plan)
 
