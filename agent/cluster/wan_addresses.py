@@ -5,49 +5,69 @@ agents stay unchanged.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
-from model.structs.catalog import CheckServiceNode, Node, NodeService, NodeServices, ServiceAddress, ServiceNode
+from model.structs.catalog import (
+    CheckServiceNode,
+    Node,
+    NodeService,
+    NodeServiceList,
+    NodeServices,
+    ServiceAddress,
+    ServiceNode,
+)
 from model.structs.catalog_rpc import (
     IndexedCheckServiceNodes,
     IndexedNodes,
+    IndexedNodeServiceList,
     IndexedNodeServices,
     IndexedServiceNodes,
 )
 from model.structs.queries import PreparedQueryExecuteResponse
 
 replace = msgspec.structs.replace
+T = TypeVar("T")
+
+TRANSLATED_TAG = "lictor-translated"
+"""The tag of the address that DNS uses for a translated node, unless that has one for the requested family."""
 
 
 def wan_address(address: str, tagged: Mapping[str, str] | None) -> str:
-    """Return a node's address for other datacenters."""
-    return (tagged or {}).get("wan") or address
+    """Return the address of a node or service for other datacenters."""
+    return next(filter(None, map((tagged or {}).get, ("wan", "wan_ipv6", "wan_ipv4"))), address)
+
+
+def _wan_endpoint(address: str, port: int, tagged: Mapping[str, ServiceAddress] | None) -> tuple[str, int]:
+    """Return a service's address and port for other datacenters."""
+    if not tagged:
+        return address, port
+    address = wan_address(address, {tag: item.address for tag, item in tagged.items()})
+    return address, tagged.get("wan", ServiceAddress()).port or port
+
+
+def _wan_as_lan(tagged: Mapping[str, T]) -> dict[str, T]:
+    """Return tagged addresses for DNS, which answers by address family, and only reads the `lan_` tags."""
+    return {f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged}
 
 
 def _translate_node(node: Node, own: str, for_dns: bool) -> Node:
-    if node.datacenter == own:
+    if node.datacenter == own or not node.tagged_addresses:
         return node
-    tagged = node.tagged_addresses
-    if for_dns and tagged:  # DNS answers by address family, and only reads the `lan_` tags.
-        wan_as_lan = {
-            f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged
-        }
-        tagged = {**{key: address for key, address in tagged.items() if not key.startswith("lan_")}, **wan_as_lan}
-    return replace(node, address=wan_address(node.address, node.tagged_addresses), tagged_addresses=tagged)
+    if not for_dns:
+        return replace(node, address=wan_address(node.address, node.tagged_addresses))
+    # The node keeps its address, so that DNS can tell whether an answer has another one.
+    default = {TRANSLATED_TAG: node.tagged_addresses.get("wan", "")}
+    return replace(node, tagged_addresses=default | _wan_as_lan(node.tagged_addresses))
 
 
 def _translate_service(service: NodeService, for_dns: bool) -> NodeService:
-    tagged = service.tagged_addresses or {}
-    wan = tagged.get("wan")
+    tagged = service.tagged_addresses
+    address, port = _wan_endpoint(service.address, service.port, tagged)
     if for_dns and tagged:
-        wan_as_lan = {
-            f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged
-        }
-        tagged = {**{key: address for key, address in tagged.items() if not key.startswith("lan_")}, **wan_as_lan}
-        service = replace(service, tagged_addresses=tagged)
-    return replace(service, address=wan.address, port=wan.port or service.port) if wan and wan.address else service
+        address, tagged = tagged.get("wan", ServiceAddress()).address or service.address, _wan_as_lan(tagged)
+    return replace(service, address=address, port=port, tagged_addresses=tagged)
 
 
 def _translate_instance(row: CheckServiceNode, own: str, for_dns: bool) -> CheckServiceNode:
@@ -59,17 +79,22 @@ def _translate_instance(row: CheckServiceNode, own: str, for_dns: bool) -> Check
 def _translate_service_node(row: ServiceNode, own: str) -> ServiceNode:
     if row.datacenter == own:
         return row
-    wan: ServiceAddress | None = (row.service_tagged_addresses or {}).get("wan")
-    row = replace(row, address=wan_address(row.address, row.tagged_addresses))
-    if wan is None or not wan.address:
-        return row
-    return replace(row, service_address=wan.address, service_port=wan.port or row.service_port)
+    address, port = _wan_endpoint(row.service_address, row.service_port, row.service_tagged_addresses)
+    node_address = wan_address(row.address, row.tagged_addresses)
+    return replace(row, address=node_address, service_address=address, service_port=port)
 
 
 def _translate_node_services(found: NodeServices, own: str, for_dns: bool) -> NodeServices:
     if found.node is None or found.node.datacenter == own:
         return found
     services = {key: _translate_service(service, for_dns) for key, service in (found.services or {}).items()}
+    return replace(found, node=_translate_node(found.node, own, for_dns), services=services)
+
+
+def _translate_service_list(found: NodeServiceList, own: str, for_dns: bool) -> NodeServiceList:
+    if found.node is None or found.node.datacenter == own:
+        return found
+    services = found.services and [_translate_service(service, for_dns) for service in found.services]
     return replace(found, node=_translate_node(found.node, own, for_dns), services=services)
 
 
@@ -84,6 +109,8 @@ def translate_addresses(reply: Any, own: str, for_dns: bool = False) -> Any:
             if node_services is not None
             else reply
         )
+    if isinstance(reply, IndexedNodeServiceList):
+        return replace(reply, node_services=_translate_service_list(reply.node_services, own, for_dns))
     if isinstance(reply, IndexedServiceNodes):
         return replace(reply, service_nodes=[_translate_service_node(row, own) for row in reply.service_nodes or ()])
     if isinstance(reply, IndexedCheckServiceNodes | PreparedQueryExecuteResponse):

@@ -1,12 +1,13 @@
 """Resolves one DNS query, from the bytes of its packet to the bytes of the response."""
 
 import asyncio
+import contextlib
 import functools
 import ipaddress
 import logging
 import random
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -15,7 +16,7 @@ from agent.cluster.cache import Cache, CacheControl, FollowedReply
 from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import valid_ttl
-from agent.dns.rotation import Endpoint, Rotation, find_healthy, find_rotation, value_of
+from agent.dns.rotation import Endpoint, Rotation, find_rotation, value_of
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, A, Labels, Question, Record, Reply, labels_of, text_of
 from model.errors import (
     InvalidNamespace,
@@ -34,6 +35,7 @@ from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import (
     DEFAULT_GROUP,
+    DatacentersRequest,
     DCSpecificRequest,
     NodeSpecificRequest,
     QuerySource,
@@ -45,6 +47,7 @@ from rpc.replies import CachedReply, ReplyCache
 
 log = logging.getLogger("lictor.agent.dns")
 
+MAX_NAME_SERVERS = 3
 MAX_ALIASES = 3
 """Maximum length of a chain of aliases."""
 RECORD_BATCH_SIZE = 500
@@ -181,8 +184,9 @@ class Resolver:
         """Fill in `reply`, or return the whole response if it came from a recursor."""
         name, kind = question.name, question.kind
         if len(name) > 1 and name[-1].lower() == b"arpa" and name[-2].lower() in (b"in-addr", b"ip6"):
-            if await self._resolve_reverse(reply, name):
-                return None
+            with self._optional("the name of an address"):
+                if await self._resolve_reverse(reply, name):
+                    return None
             return await self._recurse(reply, packet, udp, wire.SERVFAIL)
         zone = self._find_zone(name)
         if not zone:
@@ -190,8 +194,9 @@ class Resolver:
         if kind == wire.AXFR:
             reply.rcode = wire.NOTIMP
         elif kind == wire.SOA:
-            reply.answers.append(self._soa_record(self._domain))
-            await self._add_name_servers(reply, zone, reply.authority)
+            reply.answers.append(self._soa_record(zone if len(name) > len(zone) else self._domain))
+            with self._optional("the name servers"):
+                await self._add_name_servers(reply, zone, reply.authority)
         elif kind == wire.NS:
             await self._add_name_servers(reply, zone, reply.answers)
         else:
@@ -199,6 +204,15 @@ class Resolver:
             size = wire.room(question, udp)
             await self._resolve_name(reply, _Lookup(name, kind, name[-len(zone) :], size, source or client))
         return None
+
+    @contextlib.contextmanager
+    def _optional(self, what: str) -> Iterator[None]:
+        """Go on without the records of a block whose read fails."""
+        try:
+            yield
+        except RpcError as error:
+            self._sources.add(_UNWATCHED)
+            log.warning("cannot look up %s: %s", what, error.text)
 
     # Zones
 
@@ -226,7 +240,9 @@ class Resolver:
         namespace = DEFAULT_NAMESPACE if self._namespace else ""
         parsed = names.ParsedName("service", "consul", "", self.config.datacenter, namespace=namespace)
         servers = await self._read_service(parsed)
-        for instance in (endpoint.instance for endpoint in find_healthy(servers, self.config)[:3]):
+        rotation = find_rotation(servers, self.config, SRV)
+        self._turns = max(self._turns, rotation.turns)
+        for instance in (endpoint.instance for endpoint in rotation.order(self._turn, MAX_NAME_SERVERS)):
             assert instance.node is not None
             target = records.node_name(instance.node, zone)
             if not target:
@@ -237,8 +253,7 @@ class Resolver:
 
     # Names in a zone
 
-    def _parse(self, ask: _Lookup) -> names.ParsedName:
-        labels = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]]
+    def _parse(self, labels: list[str]) -> names.ParsedName:
         return names.parse_with_group(labels, self._parse_labels)
 
     def _parse_labels(self, labels: list[str]) -> names.ParsedName:
@@ -249,7 +264,32 @@ class Resolver:
         return parsed if parsed.namespace else parsed._replace(namespace=self._namespace)
 
     async def _resolve_name(self, reply: Reply, ask: _Lookup) -> None:
-        parsed = self._parse(ask)
+        labels = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]]
+        parsed = self._parse(labels)
+        if not parsed.kind:
+            self._add_negative_answer(reply, ask.zone, await self._has_descendants(labels))
+            return
+        try:
+            await self._resolve_parsed(reply, ask, parsed)
+        except PermissionDenied:
+            if parsed.name == parsed.name.lower():
+                raise
+            # Resolvers may vary the case, but the rules for a service in the mesh apply only to its exact name.
+            await self._resolve_parsed(reply, ask, parsed._replace(name=parsed.name.lower()))
+
+    async def _has_descendants(self, labels: list[str]) -> bool:
+        """Return whether there may be names below one that has no records. NXDOMAIN would deny them (RFC 8020)."""
+        descendant = self._parse(names.make_descendant(labels, self.config.datacenter))
+        if not descendant.kind:
+            return False
+        if descendant.datacenter == self.config.datacenter:
+            return True
+        with self._optional("the datacenters"):
+            datacenters = await self._call("Catalog.ListDatacenters", DatacentersRequest(allow_stale=True))
+            return descendant.datacenter in datacenters.value
+        return False
+
+    async def _resolve_parsed(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
         if parsed.kind == "node":
             await self._resolve_node(reply, ask, parsed)
         elif parsed.kind in ("service", "connect", "ingress", "api-gateway"):
@@ -258,12 +298,12 @@ class Resolver:
                 return
             ttl = self._service_ttl(parsed.name)
             self._note_read(ask, parsed, "Health.ServiceNodes", self._service_args(parsed), ttl, self._cache)
-            rotation = await self._find_instances(parsed, ask.kind)
+            rotation = (await self._find_instances(parsed, ask.kind)).for_name(wire.pack_name(ask.name))
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
                 await self._add_instances(reply, ask, rotation.order(self._turn, ask.size), ttl)
             else:
-                self._add_negative_answer(reply, ask.zone)
+                self._add_negative_answer(reply, ask.zone, parsed.is_parent)
         elif parsed.kind == "query":
             await self._resolve_prepared_query(reply, ask, parsed)
         elif parsed.kind == "addr":
@@ -271,9 +311,7 @@ class Resolver:
         elif parsed.kind == "virtual":
             await self._resolve_virtual_ip(reply, ask, parsed)
         elif parsed.kind == "apex":
-            self._add_negative_answer(reply, self._domain)
-        elif parsed.kind != "empty":
-            self._add_negative_answer(reply, ask.zone)
+            self._add_negative_answer(reply, ask.zone, exists=True)
 
     def _note_read(
         self, ask: _Lookup, parsed: names.ParsedName, method: str, args: Query, ttl: int, cache: Cache | None
@@ -292,11 +330,8 @@ class Resolver:
             self._sources.add(_UNWATCHED)
             return await recursors.addresses(host, ask.kind, self.config)
         reply, alias = Reply(), _Lookup(host, ANY, host[-len(zone) :], ask.size, ask.client, ask.aliases - 1)
-        try:
+        with self._optional(text_of(host)):
             await self._resolve_name(reply, alias)
-        except RpcError as error:
-            self._sources.add(_UNWATCHED)
-            log.warning("cannot follow %s: %s", text_of(host), error.text)
         return reply.answers
 
     async def _resolve_node(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
@@ -433,7 +468,7 @@ class Resolver:
         config = self.config
         reply.subnet_scope = True
         args = PreparedQueryExecuteRequest(
-            query_id_or_name=parsed.name,
+            query_id_or_name=parsed.name.lower(),
             datacenter=parsed.datacenter,
             allow_stale=config.dns.allow_stale,
             agent=QuerySource(node=config.node_name, datacenter=config.datacenter, segment=config.gossip.segment),
@@ -443,7 +478,7 @@ class Resolver:
             read = self._read if self._cache is None else self._read_cache
             rpc_reply = value_of(await read("PreparedQuery.Execute", args), config)
         except (QueryNotFound, InvalidNamespace):  # A template may take the namespace from the name.
-            self._add_negative_answer(reply, ask.zone)
+            self._add_negative_answer(reply, ask.zone, parsed.is_parent)
             return
         ttl = self._service_ttl(rpc_reply.service)
         if rpc_reply.dns.ttl:
@@ -452,7 +487,7 @@ class Resolver:
             except DurationError:
                 log.warning("ignored the invalid TTL of a prepared query: query=%s", parsed.name)
         if rpc_reply.nodes:
-            rotation = Rotation(list(map(Endpoint, rpc_reply.nodes)), ask.kind)
+            rotation = Rotation(list(map(Endpoint, rpc_reply.nodes)), ask.kind).for_name(wire.pack_name(ask.name))
             await self._add_instances(reply, ask, rotation.endpoints, ttl)
         else:
             self._add_negative_answer(reply, ask.zone)
@@ -502,7 +537,7 @@ class Resolver:
     # Reverse lookups and recursion
 
     async def _resolve_reverse(self, reply: Reply, name: Labels) -> bool:
-        """Answer with the names of an address; False when no node or service of this datacenter has it."""
+        """Answer with the name of an address; False when no node or service of this datacenter has it."""
         address = _reverse_address([label.decode("ascii", "replace").lower() for label in name])
         if address is None:
             return False
@@ -531,7 +566,8 @@ class Resolver:
                 target = (*labels_of(row.service_name), *labels_of(suffix), *zone)
                 if wire.fits(target):
                     reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
-        return bool(reply.answers)
+                    return True
+        return False
 
     async def _recurse(self, reply: Reply, packet: bytes, udp: bool, otherwise: int) -> bytes | None:
         """Return the recursors' response; without recursors, set the status `otherwise`."""

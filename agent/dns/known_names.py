@@ -54,7 +54,7 @@ class KnownNames:
 
     def learn(self, packet: bytes, read: NameRead) -> None:
         """Remember the read behind the name of a valid query."""
-        name = wire.pack_labels(wire.parse_name(packet, 12)[0]) + b"\0"
+        name = wire.pack_name(wire.parse_name(packet, 12)[0])
         if not self._config.dns.disable_compression and name.lower() not in self.names.entries:
             spelling = b"" if read.parsed.kind in ("service", "node") else name
             known = _KnownName(read, spelling, self._config.dns.enable_additional_node_meta_txt)
@@ -82,11 +82,12 @@ class KnownNames:
             if found is None or found.node is None:
                 return self._answer_negatively(packet, name, opt, known, reply, wire.NXDOMAIN)
             return self._answer_node(packet, found.node, reply)
-        rotation = find_rotation(reply, config, kind, read.parsed.port)
+        rotation = find_rotation(reply, config, kind, read.parsed.port).for_name(name)
         if not rotation.endpoints:
             if not rotation.exists and (read.parsed.fallback_tag or reply.value.has_default_group):
                 return None
-            return self._answer_negatively(packet, name, opt, known, reply, 0 if rotation.exists else wire.NXDOMAIN)
+            rcode = wire.NOERROR if rotation.exists or read.parsed.is_parent else wire.NXDOMAIN
+            return self._answer_negatively(packet, name, opt, known, reply, rcode)
         if turn is None:
             turn = rotation.next_turn
             rotation.next_turn += 1

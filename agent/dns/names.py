@@ -46,6 +46,11 @@ class ParsedName(NamedTuple):
     """The namespace as spelled, if the name has one."""
     sameness_group: str = ""
 
+    @property
+    def is_parent(self) -> bool:
+        """Whether it may also be the end of a longer name, as `_tcp.service` and `port.web.service` are."""
+        return self.tag.lower() in ("port", "_tcp") if self.tag else self.name.startswith("_")
+
 
 def parse(labels: list[str], own_datacenter: str) -> ParsedName:
     """Parse the labels before the domain, as in a cluster without namespaces."""
@@ -55,7 +60,9 @@ def parse(labels: list[str], own_datacenter: str) -> ParsedName:
     for position in range(len(lower) - 1, max(-1, len(lower) - 4), -1):
         if lower[position] in KINDS and position >= 0:
             scope, qualifier = lower[position + 1 :], lower[position + 2 :]
-            if qualifier == ["dc"] and lower[position] not in ("query", "virtual"):
+            if qualifier == ["dc"] and lower[position] == "virtual":
+                scope = []  # Virtual addresses are always those of this datacenter.
+            elif qualifier == ["dc"] and lower[position] != "query":
                 scope = scope[:1]
             elif qualifier == ["peer"] and lower[position] in ("service", "node"):
                 return _parse_kind(lower[position], labels[:position], own_datacenter)._replace(peer=scope[0])
@@ -67,9 +74,8 @@ def parse(labels: list[str], own_datacenter: str) -> ParsedName:
                 return _parse_virtual(labels[:position], own_datacenter, scope[0] if scope else "")
             datacenter = scope[0] if scope else own_datacenter
             return _parse_kind(lower[position], labels[:position], datacenter)
-    if len(lower) in (2, 3) and lower[0].startswith("_") and lower[1].startswith("_"):
-        datacenter = lower[2] if len(lower) == 3 else own_datacenter
-        return _parse_srv(labels[:2], datacenter)
+    if 2 <= len(lower) <= 4 and lower[0].startswith("_") and lower[1].startswith("_"):
+        return parse([*labels[:2], "service", *labels[2:]], own_datacenter)
     return ParsedName("")
 
 
@@ -102,6 +108,16 @@ def parse_with_group(labels: list[str], parse_rest: Callable[[list[str]], Parsed
         if parsed.kind == "service" and not parsed.peer and is_valid_name(group):
             return parsed._replace(sameness_group=group)
     return parse_rest(labels)
+
+
+def make_descendant(labels: list[str], own_datacenter: str) -> list[str]:
+    """Return the labels of a service's name below the end of a name, such as `service.dc1` or `peer`."""
+    first = labels[0].lower()
+    if first in KINDS or first.startswith("_"):
+        return ["_any", *labels]
+    if first in (*_QUALIFIERS, _GROUP):
+        return ["any", "service", own_datacenter if first == "dc" else DEFAULT_NAMESPACE, *labels]
+    return ["any", "service", *labels]
 
 
 def _split_qualifiers(lower: list[str], prefer_namespace: bool) -> tuple[int, dict[str, str]]:

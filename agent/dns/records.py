@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from agent.cluster.wan_addresses import TRANSLATED_TAG
 from agent.config.settings import DnsConfig, Soa
 from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, Reply, fits, labels_of
 from mesh.services.ports import find_port_number
@@ -69,7 +70,8 @@ def find_soa_serial(section: Iterable[Record]) -> int:
 
 def node_name(node: Node, zone: Labels) -> Labels:
     """Return the full DNS name of a node; empty when it does not fit into a message."""
-    name = labels_of(f"{node.node}.node.{node.datacenter}") + zone
+    scope = f"{node.peer_name}.peer" if node.peer_name else node.datacenter
+    name = labels_of(f"{node.node}.node.{scope}") + zone
     return name if fits(name) else ()
 
 
@@ -81,7 +83,9 @@ def meta_records(name: Labels, node: Node, ttl: int) -> list[Record]:
     if not name or not node.meta:
         return []
     texts = (
-        _pack_text(value if key.lower().startswith("rfc1035-") else f"{_quote_attribute(key)}={value}")
+        _pack_text(
+            value if key.lower().startswith("rfc1035-") else f"{_quote_attribute(key)}={value.replace('`', '``')}"
+        )
         for key, value in sorted(node.meta.items())
     )
     return [Record(name, TXT, ttl, text) for text in texts if len(text) <= _MAX_TXT]
@@ -125,7 +129,7 @@ def _address_tags(kind: int) -> tuple[str, ...]:
 def node_address(node: Node, kind: int) -> str:
     """Return the address of a node for a record type."""
     if tagged := node.tagged_addresses:
-        for tag in _address_tags(kind):
+        for tag in (*_address_tags(kind), TRANSLATED_TAG):
             if tagged.get(tag):
                 return tagged[tag]
     return node.address
@@ -189,8 +193,9 @@ def srv_record(name: Labels, instance: CheckServiceNode, ttl: int, zone: Labels)
     ip = pack_ip(address)
     if not ip:
         target = labels_of(address)
-    elif own_address:
-        target = (ip.hex().encode(), b"addr", *labels_of(instance.node.datacenter), *zone)
+    elif own_address or address != instance.node.address:
+        scope = () if instance.node.peer_name else labels_of(instance.node.datacenter)
+        target = (ip.hex().encode(), b"addr", *scope, *zone)
     else:
         target = node_name(instance.node, zone)
     if not target or not fits(target):

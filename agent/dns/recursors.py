@@ -8,7 +8,7 @@ import socket
 import time
 
 from agent.config.settings import Config
-from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record
+from agent.dns.wire import AAAA, NOERROR, NXDOMAIN, A, Labels, Malformed, Record
 from eventloop.resolver import connection_target, resolve_host
 
 log = logging.getLogger("lictor.agent.dns")
@@ -26,7 +26,7 @@ _last_warning = float("-inf")
 
 def split_address(recursor: str) -> tuple[str, int]:
     """Return the address and port of a recursor."""
-    host, _, port = recursor.rpartition(":") if recursor.count(":") == 1 or "]" in recursor else (recursor, "", "53")
+    host, _, port = recursor.rpartition(":") if recursor.count(":") == 1 or "]:" in recursor else (recursor, "", "53")
     return host.strip("[]"), int(port or 53)
 
 
@@ -58,7 +58,7 @@ async def _ask_recursors(packet: bytes, config: Config, udp: bool) -> bytes | No
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
             log.warning("a recursor failed: address=%s error=%s", recursor, str(error) or "timed out")
             continue
-        if len(response) >= 12 and response[3] & 15 not in (SERVFAIL, REFUSED):
+        if len(response) >= 12 and response[3] & 15 in (NOERROR, NXDOMAIN):
             return bytes(response[:3]) + bytes((response[3] | 0x80,)) + bytes(response[4:])
     return None
 

@@ -7,11 +7,13 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+import msgspec
+
 from agent.cluster.cache import LASTING
 from agent.cluster.wan_addresses import translate_addresses
 from agent.config.settings import Config
 from agent.dns.records import at_port, instance_address, pack_ip
-from agent.dns.wire import AAAA, ANY, SRV, TXT, A
+from agent.dns.wire import AAAA, ANY, SRV, TXT, A, fits, labels_of, pack_name
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckServiceNode
 from rpc.replies import CachedReply
@@ -23,7 +25,17 @@ MIN_TURNS = 32
 class Endpoint:
     """An instance, with what is derived from it."""
 
-    __slots__ = ("identity", "instance", "ip_for_a", "ip_for_aaaa", "is_critical", "is_passing", "srv", "srv_form")
+    __slots__ = (
+        "host",
+        "identity",
+        "instance",
+        "ip_for_a",
+        "ip_for_aaaa",
+        "is_critical",
+        "is_passing",
+        "srv",
+        "srv_form",
+    )
 
     def __init__(self, instance: CheckServiceNode) -> None:
         node, service = instance.node, instance.service
@@ -41,9 +53,18 @@ class Endpoint:
         """The address that a query type selects, which may be of the other family; empty for a host name."""
         if node.tagged_addresses or service.tagged_addresses:
             self.ip_for_aaaa = pack_ip(instance_address(instance, AAAA))
+        host = () if self.ip_for_a else labels_of(service.address.lower())
+        self.host = pack_name(host) if host and fits(host) else b""
+        """The service's address in wire form, if that is a host name."""
         self.srv: Any = None
         self.srv_form: object = None
         """Its encoded SRV records, and the settings for which `agent.dns.sections` made them."""
+
+    def at_node(self) -> "Endpoint":
+        """Return the instance without an address of its own."""
+        assert self.instance.service is not None
+        service = msgspec.structs.replace(self.instance.service, address="")
+        return Endpoint(msgspec.structs.replace(self.instance, service=service))
 
 
 class Rotation:
@@ -54,7 +75,7 @@ class Rotation:
     sets have several rings.
     """
 
-    __slots__ = ("_rings", "endpoints", "exists", "next_turn", "turns")
+    __slots__ = ("_all", "_by_host", "_kind", "_rings", "endpoints", "exists", "next_turn", "turns")
 
     def __init__(self, endpoints: Sequence[Endpoint], kind: int) -> None:
         self.exists = bool(endpoints)
@@ -66,6 +87,18 @@ class Rotation:
         self.next_turn = 0
         """The position for the next query that has none of its own."""
         self._rings: dict[int, list[Endpoint]] = {}
+        self._all, self._kind = endpoints, kind
+        self._by_host: dict[bytes, Rotation | None] = {one.host: None for one in endpoints if one.host}
+
+    def for_name(self, name: bytes) -> "Rotation":
+        """Return the rotation for a name in wire form. Instances that have it as their address get their node's."""
+        if not self._by_host or (name := name.lower()) not in self._by_host:
+            return self
+        rotation = self._by_host[name]
+        if rotation is None:
+            endpoints = [one.at_node() if one.host == name else one for one in self._all]
+            rotation = self._by_host[name] = Rotation(endpoints, self._kind)
+        return rotation
 
     def order(self, turn: int, limit: int) -> list[Endpoint]:
         """Return the first `limit` instances in the order for a position in the rotation."""
@@ -92,7 +125,7 @@ def _distinct_identities(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
 
 
 def _distinct_addresses(endpoints: Iterable[Endpoint], kind: int) -> list[Endpoint]:
-    """Return one instance for each address of a type; those with host names only if none has an IP address."""
+    """Return one instance for each address of a type; those with host names only if none has such an address."""
     lengths = (4, 16) if kind in (ANY, TXT) else (4,) if kind == A else (16,) if kind == AAAA else ()
     by_ip: dict[bytes, Endpoint] = {}
     by_host: dict[str, Endpoint] = {}
@@ -107,7 +140,7 @@ def _distinct_addresses(endpoints: Iterable[Endpoint], kind: int) -> list[Endpoi
             by_ip.setdefault(ip, endpoint)
         else:
             by_host.setdefault(instance_address(endpoint.instance, kind), endpoint)
-    return [endpoint for ip, endpoint in by_ip.items() if len(ip) in lengths] if by_ip else list(by_host.values())
+    return [endpoint for ip, endpoint in by_ip.items() if len(ip) in lengths] or list(by_host.values())
 
 
 def value_of(reply: CachedReply, config: Config) -> Any:

@@ -39,14 +39,22 @@ class SrvForm(NamedTuple):
     has_meta: bool
 
 
+class _Related(NamedTuple):
+    """Additional records: their name, what follows it in each record, and the total size of that."""
+
+    owner: bytes
+    tails: tuple[bytes, ...]
+    size: int
+
+
 class _Srv(NamedTuple):
     """The records of one instance."""
 
     answer: bytes
     """Its SRV record, up to the zone of the target."""
     target: bytes
-    related: tuple[tuple[bytes, tuple[bytes, ...], int], ...]
-    """Its additional records by their name: the name, what follows it in each record, and the total size of that."""
+    address: _Related
+    meta: _Related | None
 
 
 def join_addresses(
@@ -58,9 +66,10 @@ def join_addresses(
     if not length:
         return None
     wanted = min(len(rotation.endpoints), dns.a_record_limit or size)
-    record_size = (len(name) if size <= wire.PLAIN_UDP else 2) + _RECORD.size + length
+    most = wire.max_answers(size, dns.udp_answer_limit)
+    record_size = (len(name) if size <= wire.PLAIN_UDP and wanted > most else 2) + _RECORD.size + length
     room = size - _HEADER_SIZE - len(name) - 4 - opt_size
-    count = min(wanted, wire.max_answers(size, dns.udp_answer_limit), room // record_size)
+    count = min(wanted, most, room // record_size)
     if count <= 0:
         return None
     chosen = rotation.order(turn, count)
@@ -77,46 +86,45 @@ def join_srv(
     if size > wire.MAX_POINTER or most <= 0:
         return None
     zone_size = wire.name_size(form.zone)
-    is_plain = size <= wire.PLAIN_UDP  # Then the uncompressed size counts.
     candidates: list[_Srv] = []
-    related_sizes: dict[bytes, int] = {}
-    room = size
+    left = size
     for endpoint in rotation.order(turn, min(most + 1, size // _MIN_SRV_SIZE + 1)):
         srv = endpoint.srv if endpoint.srv_form == form else _encode_once(endpoint, form)
         if srv is None:
             return None
         candidates.append(srv)
-        for owner, tails, tails_size in srv.related:
-            owner_size = len(owner) + zone_size if is_plain else 2
-            related_sizes[owner] = related_sizes.get(owner, 0) + owner_size * len(tails) + tails_size
-        room -= _MIN_SRV_SIZE + len(srv.target) + zone_size
-        if room < 0:
-            break
-    room = size - _HEADER_SIZE - len(name) - 4 - opt_size
-    left, count = room, 0
-    answer_extra = zone_size + (len(name) - 2 if is_plain else 0)
-    for answer, target, _ in candidates[:most]:
-        left -= len(answer) + answer_extra + related_sizes.pop(target, 0)
+        left -= _MIN_SRV_SIZE + len(srv.target) + zone_size
         if left < 0:
             break
-        count += 1
-    if count == len(candidates):  # A complete response also has the records of names that are no targets.
-        whole = _write_srv(candidates, count, name, zone_size)
-        if sum(related_sizes.values()) <= left if is_plain else len(whole.data) <= room:
+    room = size - _HEADER_SIZE - len(name) - 4 - opt_size
+    if left >= 0 and len(candidates) <= most:
+        whole = _write_srv(candidates, len(candidates), name, zone_size, has_meta=True)
+        if len(whole.data) <= room:
             return whole
-        count -= 1
-    return _write_srv(candidates, count, name, zone_size) if count else None
+    is_selection = size <= wire.PLAIN_UDP and len(candidates) > most  # Then the uncompressed size counts.
+    address_sizes: dict[bytes, int] = {}
+    for srv in candidates:
+        owner_size = len(srv.target) + zone_size if is_selection else 2
+        address_sizes[srv.target] = address_sizes.get(srv.target, 0) + owner_size + srv.address.size
+    count = 0
+    answer_extra = zone_size + (len(name) - 2 if is_selection else 0)
+    for srv in candidates[:most]:
+        room -= len(srv.answer) + answer_extra + address_sizes.pop(srv.target, 0)
+        if room < 0:
+            break
+        count += 1
+    return _write_srv(candidates, count, name, zone_size, has_meta=False) if count else None
 
 
-def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int) -> Sections:
-    """Write the first `count` answers; unless that is all, only with the additional records of their targets."""
+def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int, has_meta: bool) -> Sections:
+    """Write the first `count` answers, with the addresses of their targets."""
     zone = name[-zone_size:]
     pointers = {b"": _POINTER + _HEADER_SIZE + len(name) - zone_size}
     _note_name(pointers, name[:-zone_size], _POINTER + _HEADER_SIZE)
     at = _POINTER + _HEADER_SIZE + len(name) + 4
     parts: list[bytes] = []
     targets = set()
-    for answer, target, _ in candidates[:count]:
+    for answer, target, _, _ in candidates[:count]:
         parts += answer, zone
         targets.add(target)
         at += len(answer)
@@ -124,9 +132,9 @@ def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int) 
         at += zone_size
     is_cut, additional = count < len(candidates), 0
     for srv in candidates:
-        for owner, tails, tails_size in srv.related:
-            if is_cut and owner not in targets:
-                continue
+        if srv.target not in targets:
+            continue
+        for owner, tails, tails_size in (srv.address, srv.meta) if has_meta and srv.meta else (srv.address,):
             if owner in pointers:
                 first = pointer = pointers[owner].to_bytes(2)
             else:
@@ -178,16 +186,13 @@ def _encode_srv(instance: CheckServiceNode, form: SrvForm) -> _Srv | None:
         return None
     assert instance.node is not None
     target, data = srv.address.name, srv.record.data
-    by_name = {target: [srv.address]}
-    if has_meta and instance.node.meta:
-        node_name = records.node_name(instance.node, zone)
-        for record in records.meta_records(node_name, instance.node, ttl):
-            by_name.setdefault(node_name, []).append(record)
-    related = tuple(_encode_related(owner[: -len(zone)], found) for owner, found in by_name.items())
+    address, meta = _encode_related([srv.address], zone), None
+    if has_meta and (texts := records.meta_records(records.node_name(instance.node, zone), instance.node, ttl)):
+        meta = _encode_related(texts, zone)
     head = _QUESTION_NAME + _RECORD.pack(SRV, 1, ttl, len(data) + wire.name_size(target))
-    return _Srv(head + data + related[0][0], related[0][0], related)
+    return _Srv(head + data + address.owner, address.owner, address, meta)
 
 
-def _encode_related(owner: Labels, found: list[Record]) -> tuple[bytes, tuple[bytes, ...], int]:
+def _encode_related(found: list[Record], zone: Labels) -> _Related:
     tails = tuple([_RECORD.pack(record.kind, 1, record.ttl, len(record.data)) + record.data for record in found])
-    return wire.pack_labels(owner), tails, sum(map(len, tails))
+    return _Related(wire.pack_labels(found[0].name[: -len(zone)]), tails, sum(map(len, tails)))

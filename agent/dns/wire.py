@@ -11,7 +11,7 @@ Labels = tuple[bytes, ...]
 
 A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, DNAME, OPT, AXFR, ANY = 1, 2, 5, 6, 12, 16, 28, 33, 39, 41, 252, 255
 """Record and query types."""
-FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = 1, 2, 3, 4, 5
+NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = 0, 1, 2, 3, 4, 5
 """Response codes."""
 TRUNCATED, RECURSION_AVAILABLE = 0x200, 0x80
 """Flags in the header."""
@@ -290,7 +290,7 @@ def _pack(question: Question, reply: Reply, compress: bool) -> _Packer:
     for record in (*reply.answers, *reply.authority, *reply.additional):
         packer.add_record(record)
     if has_edns:
-        packer.data += _pack_opt(question.size, question.subnet, reply.subnet_scope)
+        packer.data += _pack_opt(question.size, question.subnet, reply.subnet_scope and reply.rcode == NOERROR)
     return packer
 
 
@@ -306,6 +306,11 @@ def _pack_opt(size: int, subnet: ClientSubnet | None, has_scope: bool) -> bytes:
 def pack_labels(labels: Labels) -> bytes:
     """Return labels in wire form, without the root's."""
     return b"".join([len(label).to_bytes() + label for label in labels])
+
+
+def pack_name(name: Labels) -> bytes:
+    """Return a whole name in wire form."""
+    return pack_labels(name) + b"\0"
 
 
 def pack_usual_header(packet: bytes, flags: int, answers: int, authorities: int, additional: int) -> bytes:
@@ -332,20 +337,24 @@ def pack(
 ) -> bytes:
     """Return a response with as many answers as fit into `size` bytes, and their additional records.
 
-    With `set_tc`, the TC flag is set if answers were dropped. For plain UDP the uncompressed size counts, so that the
-    response stays within 512 bytes even if a resolver expands the names.
+    Nodes' metadata is dropped before any answer is. The TC flag is set if no answer fits, and with `set_tc` if any was
+    dropped. A selection of answers for plain UDP fits even uncompressed, in case a resolver expands the names.
     """
-    answers, additional = reply.answers, reply.additional
-    count = high = min(len(answers), max_answers(size, udp_answer_limit))
+    answers = reply.answers
+    count = high = most = min(len(answers), max_answers(size, udp_answer_limit))
+    if most == len(answers) and len(whole := _pack(question, reply, compress).data) <= size:
+        return bytes(whole)
+    additional = [record for record in reply.additional if record.kind != TXT]
+    is_selection = size <= PLAIN_UDP and most < len(answers)
     low, best = 0, None  # The maximum that fits is in low…high; `best` has `low` answers.
     attempts = 0
     while True:
         is_cut = count < len(answers)
         reply.answers = answers[:count]
         reply.additional = _related_records(reply.answers, additional) if is_cut and additional else additional
-        reply.truncated = is_cut and set_tc
+        reply.truncated = is_cut and (set_tc or (most > 0 and count == 0))
         packer = _pack(question, reply, compress)
-        used = len(packer.data) + (packer.saved if size <= PLAIN_UDP else 0)
+        used = len(packer.data) + (packer.saved if is_selection else 0)
         if used <= size or not count:
             low, best = count, packer
         else:
