@@ -11,6 +11,7 @@ import base64
 import contextlib
 import json
 import logging
+import os
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
@@ -18,7 +19,9 @@ from typing import Any, NamedTuple
 from eventloop.programs import run_program
 from model.codec.wire import Wire
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.namespaces import unresolved
+from model.operating_system import find_shell
 from model.structs.kv import DirEntry, KeyRequest, KVSRequest
 
 log = logging.getLogger("lictor.agent.exec")
@@ -28,6 +31,10 @@ CHUNK_SIZE = 4096
 FLUSH_INTERVAL = 0.5
 """Seconds for which a partial chunk of output is buffered."""
 HEARTBEAT_INTERVAL = 1.0
+MIN_HEARTBEAT_INTERVAL = 0.1
+"""Seconds between heartbeats: at most, and at least if a caller waits only briefly."""
+CANNOT_START, KILLED = 255, -1
+"""The exit codes of commands that have none of their own."""
 MAX_OUTPUT = 1 << 20
 MAX_JOBS = 16
 JOB_ATTEMPTS = 10
@@ -51,6 +58,7 @@ class Job(NamedTuple):
 
     words: list[str]
     script: bytes = b""
+    heartbeat: float = HEARTBEAT_INTERVAL
 
 
 def parse_announcement(payload: bytes) -> JobAnnouncement:
@@ -72,15 +80,18 @@ def parse_job(value: bytes) -> Job:
         raise InvalidJob("args must be a list of strings")
     if any("\0" in word for word in (command, *words)):
         raise InvalidJob("a command cannot contain a null byte")
+    heartbeat = HEARTBEAT_INTERVAL
+    if isinstance(wait := body.get("Wait"), int) and 0 < wait < 2 * HEARTBEAT_INTERVAL * SECOND:
+        heartbeat = max(wait / SECOND / 2, MIN_HEARTBEAT_INTERVAL)
     if script:
         try:
-            return Job([], base64.b64decode(script, validate=True))
+            return Job([], base64.b64decode(script, validate=True), heartbeat)
         except ValueError:
             raise InvalidJob("the script is not base64") from None
     if words:
-        return Job(words)
+        return Job(words, heartbeat=heartbeat)
     if command:
-        return Job(["/bin/sh", "-c", command])
+        return Job([find_shell(), "-c", command], heartbeat=heartbeat)
     raise InvalidJob("a job without command, args or script")
 
 
@@ -155,32 +166,44 @@ class RemoteExec:
 
     async def _run_job(self, announcement: JobAnnouncement, job: Job) -> int:
         """Run a job and relay its output; returns its exit code."""
-        with contextlib.ExitStack() as stack:
-            words = job.words
-            if job.script:
-                file = stack.enter_context(tempfile.NamedTemporaryFile(prefix="lictor-exec-"))
-                file.write(job.script)
-                file.flush()
-                words = ["/bin/sh", file.name]
-            log.info("running a remote command: session=%s", announcement.session)
-            async with run_program(words) as program:
-                number, has_caller = 0, True
-                async for chunk in read_chunks(program.output):
-                    # The command keeps running without its caller: stopping it halfway may be worse than finishing.
-                    has_caller = has_caller and await self._write_output(announcement, f"out/{number:05x}", chunk)
-                    number += 1
-                return await program.wait()
+        log.info("running a remote command: session=%s", announcement.session)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                words = job.words
+                if job.script:
+                    file = stack.enter_context(tempfile.NamedTemporaryFile(prefix="lictor-exec-"))  # noqa: SIM115
+                    file.write(job.script)
+                    file.flush()
+                    words = [*_find_interpreter(job.script), file.name]
+                program = await stack.enter_async_context(run_program(words))
+            except (OSError, ValueError) as error:
+                log.warning("cannot start a remote command: error=%s", error)
+                return CANNOT_START
+            number, has_caller = 0, True
+            async for chunk in read_chunks(program.output, job.heartbeat):
+                # The command keeps running without its caller: stopping it halfway may be worse than finishing.
+                has_caller = has_caller and await self._write_output(announcement, f"out/{number:05x}", chunk)
+                number += 1
+            code = await program.wait()
+            return KILLED if code < 0 else code
 
 
-async def read_chunks(source: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """Yield output in chunks: full ones immediately, others after a moment; b"" as a heartbeat.
+def _find_interpreter(script: bytes) -> list[str]:
+    """Return the program in a script's `#!` line, or the user's shell. Temporary files may not be executable."""
+    line = script.partition(b"\n")[0]
+    words = os.fsdecode(line[2:]).strip().split(maxsplit=1) if line.startswith(b"#!") else []
+    return words or [find_shell()]
+
+
+async def read_chunks(source: asyncio.StreamReader, heartbeat: float) -> AsyncIterator[bytes]:
+    """Yield output in chunks: full ones immediately, others after a moment; b"" after `heartbeat` silent seconds.
 
     Output after MAX_OUTPUT bytes is dropped, with a note.
     """
     loop = asyncio.get_running_loop()
     pending, total, buffered_since = b"", 0, loop.time()
     while True:
-        limit = FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
+        limit = min(FLUSH_INTERVAL, heartbeat) if pending else heartbeat
         with contextlib.suppress(TimeoutError):  # A read that is cancelled loses no data.
             async with asyncio.timeout_at(buffered_since + limit):
                 data = await source.read(CHUNK_SIZE)
@@ -194,7 +217,7 @@ async def read_chunks(source: asyncio.StreamReader) -> AsyncIterator[bytes]:
             if data and not pending:
                 buffered_since = loop.time()
             pending += data
-        limit = FLUSH_INTERVAL if pending else HEARTBEAT_INTERVAL
+        limit = min(FLUSH_INTERVAL, heartbeat) if pending else heartbeat
         if len(pending) >= CHUNK_SIZE or loop.time() >= buffered_since + limit:
             yield pending
             pending, buffered_since = b"", loop.time()

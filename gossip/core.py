@@ -218,6 +218,7 @@ class Core:
         """Handle a datagram. Malformed ones are counted and otherwise ignored."""
         pool = self.pool
         pool.now = now
+        first_output = len(pool.outbox)
         try:
             for kind, body in self._split_messages(data, sender[0]):
                 self._handle(kind, body, sender)
@@ -226,6 +227,8 @@ class Core:
             self.outbox.append(Notice(f"Decrypt packet failed: {error} from={sender[0]}:{sender[1]}", sender[0]))
         except GossipError:
             pool.counters.malformed += 1
+        if len(pool.outbox) > first_output + 1:
+            self.events.sort_outbox(first_output)
 
     def _split_messages(self, data: bytes, sender: str) -> list[tuple[int, bytes]]:
         packet = self.pool.settings.envelope.unwrap_packet(data)

@@ -140,3 +140,9 @@ def end_with_parent() -> Callable[[], object] | None:
 
     prctl, set_death_signal = getattr(ctypes.CDLL(None), "prctl", None), 1
     return None if prctl is None else lambda: prctl(set_death_signal, signal.SIGTERM)
+
+
+def find_shell() -> str:
+    """Return the user's shell; `/bin/sh` for a system user, who has none."""
+    shell = os.environ.get("SHELL", "")
+    return "/bin/sh" if os.path.basename(shell) in ("", "false", "nologin") else shell

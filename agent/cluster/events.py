@@ -1,9 +1,8 @@
 """User events: fired here or received by gossip, kept for a while, with the index for blocking queries."""
 
-import asyncio
 import uuid
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
@@ -152,19 +151,14 @@ class Events:
         """Return the events with a name, or all; oldest first."""
         return [event for event in self._recent if not name or event.name == name]
 
-    async def list_blocking(self, name: str, index: int, seconds: float) -> tuple[list[Event], int]:
-        """Return the events (optionally by name) and their index; blocks while the index equals `index`."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + seconds
-        while True:
-            events = self.find(name)
-            current_index = _index_of(events[-1]) if events else 1
-            if not index or current_index != index or loop.time() >= deadline:
-                return events, current_index
-            await self._changes.wait(seconds=deadline - loop.time())
+    async def wait_for_event(self, seconds: float) -> None:
+        """Return after the next event, or after `seconds`."""
+        await self._changes.wait(seconds=seconds)
 
 
-def _index_of(event: Event) -> int:
-    """Return the index for blocking queries: the two halves of the event's ID, combined."""
-    number = uuid.UUID(event.id).int
+def index_of_events(events: Sequence[Event]) -> int:
+    """Return the index for blocking queries: the two halves of the newest event's ID, combined."""
+    if not events:
+        return 1
+    number = uuid.UUID(events[-1].id).int
     return (number >> 64) ^ (number & ((1 << 64) - 1))

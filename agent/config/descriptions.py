@@ -598,7 +598,7 @@ KEYS: dict[str, tuple[object, str]] = {
         None,
         "Expression that results must match, for the types `services`, `nodes`, `service` and `checks`.",
     ),
-    "watches.handler": (None, "The handler, as a command line for `/bin/sh`."),
+    "watches.handler": (None, "The handler, as a command line for `$SHELL`; for `/bin/sh` if the user has no shell."),
     "watches.handler_type": ("script", "`script` or `http`."),
     "watches.http_handler_config.header": ({}, "Headers of the request."),
     "watches.http_handler_config.method": ("POST", "Method of the request."),
@@ -612,10 +612,16 @@ KEYS: dict[str, tuple[object, str]] = {
     "watches.passingonly": (False, "Only healthy instances, for the type `service`."),
     "watches.prefix": (None, "Prefix to watch, for the type `keyprefix`."),
     "watches.service": (None, "Service to watch, for the types `service` and `checks`."),
+    "watches.service_id": (None, "Service of this agent to watch, for the type `agent_service`."),
+    "watches.stale": (False, "Lets any server respond. Not for the types `event` and `agent_service`."),
     "watches.state": ("any", "Status to watch, for the type `checks`."),
     "watches.tag": ([], "Tags that instances must have, for the type `service`."),
-    "watches.token": (None, "Token for the query."),
-    "watches.type": (None, "`key`, `keyprefix`, `services`, `nodes`, `service`, `checks` or `event`."),
+    "watches.token": (
+        None,
+        "Token for the query; by default that of `CONSUL_HTTP_TOKEN_FILE` or `CONSUL_HTTP_TOKEN`, "
+        "or else `acl.tokens.default`.",
+    ),
+    "watches.type": (None, "`key`, `keyprefix`, `services`, `nodes`, `service`, `checks`, `event` or `agent_service`."),
     "workload_api.socket": (None, "Path of a socket for [SPIFFE's Workload API](spiffe.md), open to all local users."),
     "xds.update_max_per_second": (None, "Envoys receive every change immediately."),
 }

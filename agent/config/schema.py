@@ -71,6 +71,7 @@ _PLAIN_SERVICE: Stanza = {
     "check": _CHECK,
     "checks": _CHECK,
 }
+_PLAIN_SERVICE["proxy"]["expose"]["port"] = LEAF  # Consul accepts and ignores it.
 _CONNECT = _PLAIN_SERVICE["connect"]
 _SERVICE: Stanza = {
     **_PLAIN_SERVICE,
@@ -81,7 +82,7 @@ _WATCH: Stanza = {
     **dict.fromkeys(
         (
             *("args", "datacenter", "handler", "handler_type", "key", "name", "passingonly", "prefix", "service"),
-            *("filter", "namespace", "partition", "state", "tag", "token", "type"),
+            *("filter", "namespace", "partition", "service_id", "stale", "state", "tag", "token", "type"),
         ),
         LEAF,
     ),

@@ -2,30 +2,29 @@
 
 import asyncio
 import contextlib
-import json
 import logging
+import os
 import signal
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from agent.config.definitions.watch_types import next_index
 from agent.config.definitions.watches import HttpHandler, ScriptHandler, WatchDefinition, parse_watch
 from agent.config.urls import strip_credentials
-from eventloop.backoff import Backoff, quadratic
+from agent.watches.watch import Watch
 from eventloop.programs import Program, run_program
 from eventloop.tasks import Tasks
 from http_client.client import send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
+from model.go.errors import go_text
+from model.operating_system import find_shell
 from rpc.contexts import client_context, skip_verification
 
 log = logging.getLogger("lictor.agent.watch")
 
-RETRY_INTERVAL = 5.0
-MAX_RETRY_INTERVAL = 180.0
-POLL_INTERVAL = 1.0
-"""Seconds between requests whose responses have no index for blocking queries."""
+MAX_REDIRECTS = 10
 MAX_OUTPUT = 4096
 """Maximum bytes of a handler's output that are logged."""
 KILL_TIMEOUT = 1.0
@@ -41,9 +40,10 @@ class WatchRunner:
     def __init__(self, ask: SendQuery) -> None:
         self._send_query = ask
         self._tasks = Tasks(log)
+        self._handlers = Tasks(log)
 
     def reload(self, definitions: list[dict[str, Any]]) -> None:
-        """Replace the running watches. Raises InvalidWatch for an invalid definition."""
+        """Replace the watches, and let running handlers finish. Raises InvalidWatch for an invalid definition."""
         parsed = [parse_watch(raw) for raw in definitions]
         self._tasks.cancel()
         for watch in parsed:
@@ -52,38 +52,35 @@ class WatchRunner:
     async def stop(self) -> None:
         """Cancel all watches and their running handlers, and wait until they have ended."""
         await self._tasks.close()
+        await self._handlers.close()
 
-    async def _run_watch(self, watch: WatchDefinition) -> None:
-        index, backoff = 0, Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=quadratic)
-        last: Any = self  # Sentinel: differs from every result.
+    async def _run_watch(self, definition: WatchDefinition) -> None:
+        watch = Watch(definition.query)
         while True:
             try:
-                status, body, reply_index = await self._send_query(compose_target(watch, index), watch.token)
-                if status not in (200, 404):
-                    text = body.decode("utf-8", "replace").strip()
-                    raise ValueError(f"Unexpected response code: {status} ({text[:200]})")
-                result = watch.query.convert(json.loads(body) if status == 200 else None)
-            except (ValueError, LookupError, TypeError) as error:
-                pause = backoff.next_delay()
-                log.error("Watch errored: type=%s error=%s retry=%gs", watch.kind, error, pause)
-                await asyncio.sleep(pause)
-                index = 0
-                continue
-            backoff.reset()
-            index = next_index(index, reply_index, watch.query.resets)
-            if not reply_index:
-                await asyncio.sleep(POLL_INTERVAL)
-            if result == last:
-                continue
-            last = result
-            data = json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace") + b"\n"
-            await run_handler(watch, data, reply_index)
+                token = definition.token or _read_environment_token()
+                outcome = watch.on_response(*await self._send_query(compose_target(definition, watch.params), token))
+            except (OSError, ValueError) as error:
+                outcome = watch.on_error(go_text(error))
+            if outcome.error:
+                log.error("Watch errored: type=%s error=%s retry=%gs", definition.kind, outcome.error, outcome.pause)
+            if outcome.data:
+                handling = run_handler(definition, outcome.data, outcome.last_index)
+                await asyncio.shield(self._handlers.run("the handler of a watch", handling))
+            await asyncio.sleep(outcome.pause)
 
 
-def compose_target(watch: WatchDefinition, index: int) -> str:
-    """Return the path and query of a watch's next request."""
+def _read_environment_token() -> str:
+    """Return the token that a command would use in the agent's environment. Raises OSError."""
+    file = os.environ.get("CONSUL_HTTP_TOKEN_FILE")
+    in_file = Path(file).read_text(errors="replace").strip() if file else ""
+    return in_file or os.environ.get("CONSUL_HTTP_TOKEN", "")
+
+
+def compose_target(watch: WatchDefinition, values: dict[str, Any]) -> str:
+    """Return the path and query of a watch's request with these parameters."""
     params: list[tuple[str, str]] = []
-    for name, value in watch.query.params.items():
+    for name, value in values.items():
         if value is True:
             params.append((name, ""))
         elif value not in (None, False):
@@ -92,8 +89,6 @@ def compose_target(watch: WatchDefinition, index: int) -> str:
         params.append(("dc", watch.datacenter))
     if watch.namespace:
         params.append(("ns", watch.namespace))
-    if index:
-        params.append(("index", str(index)))
     return quote(watch.query.path) + (f"?{urlencode(params)}" if params else "")
 
 
@@ -110,7 +105,7 @@ async def run_handler(watch: WatchDefinition, data: bytes, index: int) -> None:
 
 
 async def _run_script(handler: ScriptHandler, data: bytes, index: int) -> None:
-    words = ["/bin/sh", "-c", handler.command[0]] if handler.shell else list(handler.command)
+    words = [find_shell(), "-c", handler.command[0]] if handler.shell else list(handler.command)
     async with run_program(words, data, {"CONSUL_INDEX": str(index)}) as program:
         try:
             output, dropped = bytearray(), 0
@@ -147,7 +142,7 @@ async def _post_result(handler: HttpHandler, data: bytes, index: int) -> None:
         skip_verification(tls.context)
     async with (
         asyncio.timeout(handler.timeout),
-        send(Request(handler.method, handler.url, headers, data), tls) as response,
+        send(Request(handler.method, handler.url, headers, data), tls, MAX_REDIRECTS) as response,
     ):
         body = await response.read_prefix(MAX_OUTPUT)
         if not 200 <= response.status < 300:

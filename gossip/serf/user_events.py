@@ -43,6 +43,11 @@ class UserEvents:
         if self.record(event):
             self._pool.events.add(body)
 
+    def sort_outbox(self, start: int) -> None:
+        """Put the events from a position on into the order of their times. A packet has the newest first."""
+        outbox = self._pool.outbox
+        outbox[start:] = sorted(outbox[start:], key=lambda output: output.ltime if isinstance(output, UserEvent) else 0)
+
     def record(self, event: UserEvent) -> bool:
         """Record an event; return whether it is new and should be broadcast."""
         ltime = event.ltime

@@ -275,8 +275,8 @@ _UNKNOWN_SNAKE_CASE = frozenset(
 
 _AGENT_ALIASES = {"CheckType": {"args": "scriptargs"}, "CheckDefinition": {"args": "scriptargs"}}
 """Aliases of fields that the agent's endpoints accept, by struct."""
-_AGENT_IGNORES = {"ServiceConnect": frozenset(("proxy",))}
-"""Fields of earlier versions that the agent's endpoints accept and ignore, by struct."""
+_AGENT_IGNORES = {"ServiceConnect": frozenset(("proxy",)), "CheckType": frozenset(("serviceid", "service_id"))}
+"""Fields that the agent's endpoints accept and ignore, by struct."""
 _IGNORES = {
     "DeregisterRequest": frozenset(("address",)),
     "HealthCheckDefinition": frozenset(

@@ -1,7 +1,7 @@
 """The types of watches: the query of each, and the conversion of its results."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from model.go.booleans import BOOLEANS, TRUE
 
@@ -11,12 +11,13 @@ class InvalidWatch(ValueError):
 
 
 class WatchQuery(NamedTuple):
-    """The query of a watch, and the conversion of results; with `resets`, a decreasing index restarts the watch."""
+    """The query of a watch, and the conversion of results."""
 
     path: str
     params: dict[str, Any]
     convert: Callable[[Any], Any]
-    resets: bool = True
+    blocks_on: Literal["index", "event", "hash"] = "index"
+    """The index of events is a fingerprint of the newest one, so it goes up and down."""
 
 
 # Results, in the format of Consul's own clients.
@@ -57,7 +58,8 @@ def _keep_unchanged(result: Any) -> Any:
 
 
 def _convert_pair(row: dict[str, Any]) -> dict[str, Any]:
-    return {**row, "Session": row.get("Session", "")}
+    order = ("Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value")  # Scripts cut fields by position.
+    return {**{name: row[name] for name in order if name in row}, "Session": "", **row}
 
 
 def _convert_first_pair(result: Any) -> Any:
@@ -88,6 +90,13 @@ def _require_parameter(parameters: WatchParameters, name: str, description: str)
     return str(parameters[name])
 
 
+def _read_boolean(parameters: WatchParameters, name: str) -> bool:
+    text = parameters.get(name, "false")
+    if text not in BOOLEANS:
+        raise InvalidWatch(f'invalid {name} value "{text}": it must be true or false')
+    return text in TRUE
+
+
 def _key_query(parameters: WatchParameters) -> WatchQuery:
     return WatchQuery(f"/v1/kv/{_require_parameter(parameters, 'key', 'key').lstrip('/')}", {}, _convert_first_pair)
 
@@ -108,10 +117,7 @@ def _nodes_query(parameters: WatchParameters) -> WatchQuery:
 
 def _service_query(parameters: WatchParameters) -> WatchQuery:
     name = _require_parameter(parameters, "service", "service")
-    text = parameters.get("passingonly", "false")
-    if text not in BOOLEANS:
-        raise InvalidWatch(f'invalid passingonly value "{text}": it must be true or false')
-    passing = text in TRUE
+    passing = _read_boolean(parameters, "passingonly")
     return WatchQuery(
         f"/v1/health/service/{name}", {"tag": parameters.get("tag", []), "passing": passing}, _convert_instances
     )
@@ -126,18 +132,23 @@ def _checks_query(parameters: WatchParameters) -> WatchQuery:
 
 
 def _events_query(parameters: WatchParameters) -> WatchQuery:
-    # The index of events is a fingerprint of the newest one, so it goes up and down.
-    return WatchQuery("/v1/event/list", {"name": parameters.get("name")}, _keep_unchanged, resets=False)
+    return WatchQuery("/v1/event/list", {"name": parameters.get("name")}, _keep_unchanged, "event")
+
+
+def _agent_service_query(parameters: WatchParameters) -> WatchQuery:
+    service_id = _require_parameter(parameters, "service_id", "service_id")
+    return WatchQuery(f"/v1/agent/service/{service_id}", {}, _keep_unchanged, "hash")
 
 
 TYPES: dict[str, tuple[Callable[[WatchParameters], WatchQuery], tuple[str, ...]]] = {
-    "key": (_key_query, ("key",)),
-    "keyprefix": (_keyprefix_query, ("prefix",)),
-    "services": (_services_query, ("filter",)),
-    "nodes": (_nodes_query, ("filter",)),
-    "service": (_service_query, ("service", "tag", "passingonly", "filter")),
-    "checks": (_checks_query, ("service", "state", "filter")),
+    "key": (_key_query, ("key", "stale")),
+    "keyprefix": (_keyprefix_query, ("prefix", "stale")),
+    "services": (_services_query, ("filter", "stale")),
+    "nodes": (_nodes_query, ("filter", "stale")),
+    "service": (_service_query, ("service", "tag", "passingonly", "filter", "stale")),
+    "checks": (_checks_query, ("service", "state", "filter", "stale")),
     "event": (_events_query, ("name",)),
+    "agent_service": (_agent_service_query, ("service_id",)),
 }
 """The types of watches: the function that creates the query, and the valid parameters."""
 
@@ -155,9 +166,6 @@ def create_query(kind: str, parameters: WatchParameters) -> WatchQuery:
     query = create(parameters)
     if "filter" in parameters:
         query.params["filter"] = parameters["filter"]
+    if _read_boolean(parameters, "stale"):
+        query.params["stale"] = True
     return query
-
-
-def next_index(previous: int, reply_index: int, resets: bool) -> int:
-    """Return the index to wait on next; 0, which does not block, if the cluster's state was replaced."""
-    return 0 if resets and reply_index < previous else reply_index

@@ -88,7 +88,7 @@ def _validate_parameter(key: str, value: Any) -> Any:
         if not isinstance(tags, list) or not all(isinstance(tag, str) for tag in tags):
             raise InvalidWatch(f"tag: expected a string or a list of strings, got {value!r}")
         return tags
-    if key == "passingonly" and isinstance(value, bool):
+    if key in ("passingonly", "stale") and isinstance(value, bool):
         return str(value).lower()
     if not isinstance(value, str):
         raise InvalidWatch(f"{key}: expected a string, got {value!r}")
@@ -112,6 +112,8 @@ def _parse_script_handler(settings: dict[str, Any]) -> ScriptHandler:
     words, line = settings.get("args"), settings.get("handler")
     if words is not None and line is not None:
         raise InvalidWatch("Only one watch handler allowed: args or handler")
+    if isinstance(words, str):
+        return ScriptHandler((words,), False)
     if words is not None:
         if not isinstance(words, list) or not words or not all(isinstance(word, str) for word in words):
             raise InvalidWatch(f"args: expected a list of strings, got {words!r}")
@@ -128,6 +130,7 @@ def _parse_http_handler(config: Any) -> HttpHandler:
         config = config[0]
     if not isinstance(config, dict):
         raise InvalidWatch("http_handler_config: expected a stanza with a path")
+    config = {key.lower(): value for key, value in config.items()}
     url = config.get("path")
     if not isinstance(url, str) or not url:
         raise InvalidWatch("Requires 'path' to be set in http_handler_config")

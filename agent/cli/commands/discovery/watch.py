@@ -1,7 +1,4 @@
-"""`watch`: prints a view of the cluster once, or runs a command after each change.
-
-`agent.config.definitions.watch_types` defines the queries; this module runs them as blocking queries.
-"""
+"""`watch`: prints a view of the cluster once, or runs a command after each change."""
 
 import json
 import signal
@@ -9,82 +6,69 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
-from typing import Any
 
 from agent.cli.child_process import StopRequested, build_command, extend_environment, handle_stop_signals
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.process_tree import ProcessTree
-from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
-from eventloop.backoff import Backoff, quadratic
+from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
+from agent.watches.watch import Outcome, Watch
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 
-RETRY_INTERVAL = 5.0
-MAX_RETRY_INTERVAL = 180.0
-POLL_INTERVAL = 1.0
-"""Seconds between requests whose responses have no index for blocking queries."""
 FINISH_TIMEOUT = 5.0
 """Seconds that a handler gets to exit on its own after a stop signal."""
-
-
-def _send_query(api: ApiClient, query: WatchQuery, index: int) -> tuple[Any, int]:
-    response = api.request("GET", query.path, {**query.params, "index": index}).require(200, 404)
-    return query.convert(json.loads(response.body) if response.status == 200 else None), response.last_index
+_QUERY_FLAGS = ("filter", "key", "name", "passingonly", "prefix", "service", "state", "tag")
 
 
 def watch(flags: Flags) -> int:
     """Print the result of a query, or run a command after each change."""
-    names = {name for _, parameter_names in TYPES.values() for name in parameter_names}
-    parameters = {name: flags[name] for name in names if flags[name]}
+    if flags["type"] in ("agent_service", "connect_leaf", "connect_roots"):
+        return fail(f"Type {flags['type']} is not supported in the CLI tool")
     try:
-        query = create_query(flags["type"], parameters)
+        query = create_query(flags["type"], {name: flags[name] for name in _QUERY_FLAGS if flags[name]})
     except InvalidWatch as error:
         return fail(str(error))
     api = create_client(flags)
     if not flags.arguments:
-        try:
-            result, _ = _send_query(api, query, 0)
-        except (ApiError, ValueError) as error:
-            return fail(f"Error querying Consul agent: {error}")
-        print(json.dumps(result, indent=4, ensure_ascii=False))
+        outcome = _poll(api, query.path, Watch(query))
+        if outcome.error:
+            return fail(f"Error querying Consul agent: {outcome.error}")
+        print(json.dumps(json.loads(outcome.data), indent=4, ensure_ascii=False))
         return 0
     try:
         with handle_stop_signals():
+            api.request("GET", "/v1/status/leader")  # Without this, a wrong address would be retried forever.
             return _run_on_changes(api, query, flags)
     except StopRequested:
         return 0
 
 
+def _poll(api: ApiClient, path: str, state: Watch) -> Outcome:
+    try:
+        response = api.request("GET", path, state.params).require(200, 404)
+    except ApiError as error:
+        return state.on_error(str(error))
+    return state.on_response(response.status, response.body, response.last_index)
+
+
 def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
     """Run the command with each new result until it fails."""
-    index, backoff = 0, Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=quadratic)
-    last: Any = _run_on_changes  # Sentinel: differs from every result.
+    state = Watch(query)
     while True:
-        try:
-            result, reply_index = _send_query(api, query, index)
-        except (ApiError, ValueError) as error:
-            pause = backoff.next_delay()
+        error, data, index, pause = _poll(api, query.path, state)
+        if error:
             print(f"Watch (type: {flags['type']}) errored: {error}, retry in {pause:g}s", file=sys.stderr, flush=True)
-            time.sleep(pause)
-            index = 0
-            continue
-        backoff.reset()
-        index = next_index(index, reply_index, query.resets)
-        if not reply_index:
-            time.sleep(POLL_INTERVAL)
-        if result == last:
-            continue
-        last = result
-        data = json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
-        try:
-            code = _run_handler(build_command(flags.arguments, flags["shell"]), reply_index, data)
-        except OSError as error:
-            return fail(f"Error executing handler: {go_text(error, 'fork/exec')}")
-        if code:
-            return fail(f"Error executing handler: exit status {code}")
+        if data:
+            try:
+                code = _run_handler(build_command(flags.arguments, flags["shell"]), index, data)
+            except OSError as failure:
+                return fail(f"Error executing handler: {go_text(failure, 'fork/exec')}")
+            if code:
+                return fail(f"Error executing handler: exit status {code}")
+        time.sleep(pause)
 
 
 def _run_handler(command: list[str], index: int, data: bytes) -> int:

@@ -1,7 +1,9 @@
 """/v1/event: user events."""
 
+import asyncio
 from typing import Any
 
+from agent.cluster.events import index_of_events
 from agent.http.descriptions import DC, INDEX, WAIT, Operation, Param, Raw
 from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
 from agent.http.tenants import confirm_tenants
@@ -62,10 +64,15 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     options = request.waiting()
     index = options.get("min_query_index", 0)
-    wait = request.hold()
-    await request.authorizer()  # Reject an unknown token before waiting.
-    events, current_index = await agent.events.list_blocking(request.param("name"), index, wait)
-    authz = await request.authorizer()
-    visible = [event for event in events if authz.allowed("event", "read", event.name)]
-    body = encode_json([event.to_api() for event in visible], request.pretty)
-    return ApiResponse(body, 200, JSON, {"X-Consul-Index": str(current_index)})
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + request.hold()
+    while True:
+        authz = await request.authorizer()
+        events = agent.events.find(request.param("name"))
+        visible = [event for event in events if authz.allowed("event", "read", event.name)]
+        current_index = index_of_events(visible)
+        if current_index != index or loop.time() >= deadline:
+            break
+        await agent.events.wait_for_event(deadline - loop.time())
+    headers = {"X-Consul-Index": str(current_index), **request.filtered_headers(len(visible) < len(events))}
+    return ApiResponse(encode_json([event.to_api() for event in visible], request.pretty), 200, JSON, headers)

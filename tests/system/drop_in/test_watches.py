@@ -1,0 +1,119 @@
+"""What the handlers of watches, and remote commands, get and how they are run."""
+
+import base64
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from unittest import mock
+
+import pytest
+
+from tests.support.process import free_ports
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
+from tests.system.drop_in.web_server import serve
+
+
+@pytest.fixture(scope="module")
+def agent(shared_lab):
+    """Its watches have no token but that of the environment."""
+    with mock.patch.dict(os.environ, CONSUL_HTTP_TOKEN=MANAGEMENT_TOKEN, SHELL="/bin/bash"):
+        return shared_lab.start_server(acl=acl_settings(), disable_remote_exec=False)
+
+
+@pytest.fixture
+def output(tmp_path):
+    (path := tmp_path / "output").touch()
+    return path
+
+
+def results(agent, output, count):
+    agent.until(lambda: output.read_text().count("\n") >= count, 20)
+    return [json.loads(line) for line in output.read_text().splitlines()]
+
+
+@pytest.mark.parametrize("source", ["file", "command"])
+def test_each_event_is_delivered_once(agent, output, source):
+    with ExitStack() as stack:
+        if source == "file":
+            watch = {"type": "event", "name": source, "token": MANAGEMENT_TOKEN, "handler": f"cat >> {output}"}
+            agent.reload(watches=[watch])
+        else:
+            stack.enter_context(agent.running("watch", "-type=event", f"-name={source}", f"cat >> {output}"))
+        for count in (1, 2, 3):
+            results(agent, output, count)
+            agent.put(f"event/fire/{source}", count)
+        calls = results(agent, output, 4)
+    assert [[base64.b64decode(event["Payload"]) for event in call] for call in calls] == [[], [b"1"], [b"2"], [b"3"]]
+
+
+def test_a_hidden_event_does_not_change_the_index(agent):
+    token = agent.create_token('event "visible" { policy = "read" }')
+    for name in ("visible", "hidden"):
+        agent.put(f"event/fire/{name}")
+        agent.until(lambda name=name: agent.get(f"event/list?name={name}"))
+    headers = agent.send("GET", "event/list", token=token).headers
+    assert headers["X-Consul-Index"] == agent.send("GET", "event/list?name=visible").headers["X-Consul-Index"]
+    assert headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
+
+
+def test_a_watch_uses_the_token_and_the_shell_of_the_environment(agent, output):
+    agent.put("kv/color", b"red")
+    agent.reload(watches=[{"type": "key", "key": "color", "handler": f"[[ a ]] && cat >> {output}"}])
+    (pair,) = results(agent, output, 1)
+    assert list(pair) == ["Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value", "Session"]
+
+
+def test_a_watch_may_be_stale_and_name_its_program_as_a_string(agent, output):
+    program = output.with_name("with space")
+    program.write_text(f"#!/bin/sh\ncat >> {output}\n")
+    program.chmod(0o700)
+    agent.reload(watches=[{"type": "services", "stale": True, "args": str(program)}])
+    assert "consul" in results(agent, output, 1)[0]
+
+
+def test_a_watch_follows_a_service_of_the_agent(agent, output):
+    agent.put("agent/service/register", {"Name": "web", "Port": 1})
+    agent.reload(watches=[{"type": "agent_service", "service_id": "web", "handler": f"cat >> {output}"}])
+    results(agent, output, 1)
+    agent.put("agent/service/register", {"Name": "web", "Port": 2})
+    assert [service["Port"] for service in results(agent, output, 2)] == [1, 2]
+
+
+def test_a_reload_lets_a_handler_finish(agent, output):
+    wait = f"for _ in $(seq 600); do test -e {output}.go || sleep 0.05; done"
+    agent.reload(watches=[{"type": "nodes", "handler": f"echo 1 >> {output}; {wait}; echo 2 >> {output}"}])
+    results(agent, output, 1)
+    agent.reload(watches=[])
+    output.with_suffix(".go").touch()
+    assert results(agent, output, 2) == [1, 2]
+
+
+@pytest.mark.parametrize("key", ["path", "Path"])
+def test_an_http_handler_follows_a_redirect(agent, key):
+    with serve(lambda request: 200 if request.path == "/moved" else 307) as web:
+        handler = {"handler_type": "http", "http_handler_config": {key: f"http://{web.address}/"}}
+        agent.reload(watches=[{"type": "nodes", **handler}])
+        agent.until(lambda: len(web.requests) > 1, 10)
+    assert (web.requests[1].path, web.requests[1].body) == ("/moved", web.requests[0].body)
+
+
+def test_watch_fails_without_an_agent(agent):
+    with agent.running("watch", "-type=nodes", f"-http-addr=127.0.0.1:{free_ports(1)[0]}", "cat") as process:
+        assert process.wait(20) == 1
+
+
+def test_a_remote_script_is_run_by_its_interpreter(agent):
+    command, environment = agent.command("exec", "-")
+    script = f"#!{sys.executable} -S\nprint('result', 6 * 7)\n"
+    done = subprocess.run(command, env=environment, input=script, capture_output=True, text=True, check=False)
+    assert "result 42" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [(["-shell=false", "/missing"], 255), (["[[ a ]] && kill -9 $$"], -1), (["-wait=900ms", "sleep 1.5"], 0)],
+)
+def test_a_remote_command_reports_its_end(agent, words, code):
+    assert f"finished with exit code {code}\n" in agent.cli("exec", *words).stdout
