@@ -16,12 +16,13 @@ from agent.remote_exec import InvalidJob, Job, parse_announcement, parse_job, re
 @pytest.mark.parametrize(
     ("body", "job"),
     [
-        ({"Command": "uptime", "Args": None, "Wait": 5}, Job(["/bin/sh", "-c", "uptime"])),
+        ({"Command": "uptime", "Args": None, "Wait": 5}, Job(["/bin/sh", "-c", "uptime"], heartbeat=0.1)),
         ({"Command": "", "Args": ["ls", "-l"]}, Job(["ls", "-l"])),
         ({"Script": base64.b64encode(b"echo 1\n").decode()}, Job([], b"echo 1\n")),
     ],
 )
-def test_valid_jobs_are_parsed(body: dict[str, Any], job: Job) -> None:
+def test_valid_jobs_are_parsed(body: dict[str, Any], job: Job, monkeypatch) -> None:
+    monkeypatch.setenv("SHELL", "/usr/sbin/nologin")
     assert parse_job(json.dumps(body).encode()) == job
 
 
@@ -47,7 +48,7 @@ async def collected(*pieces: bytes) -> list[bytes]:
     for piece in pieces:
         source.feed_data(piece)
     source.feed_eof()
-    return [chunk async for chunk in read_chunks(source)]
+    return [chunk async for chunk in read_chunks(source, 60)]
 
 
 async def test_output_comes_in_pieces_and_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,10 +61,9 @@ async def test_output_comes_in_pieces_and_is_bounded(monkeypatch: pytest.MonkeyP
     assert all(len(piece) < 2 * remote_exec.CHUNK_SIZE for piece in pieces)
 
 
-async def test_a_silent_command_shows_that_it_still_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote_exec, "HEARTBEAT_INTERVAL", 0.01)
+async def test_a_silent_command_shows_that_it_still_runs() -> None:
     source = asyncio.StreamReader()
-    stream = read_chunks(source)
+    stream = read_chunks(source, 0.01)
     assert await anext(stream) == b""
     source.feed_data(b"late")
     source.feed_eof()

@@ -14,11 +14,11 @@ def check_kind(check: CheckType) -> str:
         ("http", check.http),
         ("tcp", check.tcp),
         ("udp", check.udp),
-        ("docker", check.docker_container_id and check.script_args),
-        ("script", check.script_args),
         ("grpc", check.grpc),
-        ("h2ping", check.h2ping),
+        ("docker", check.docker_container_id and check.script_args),
         ("os_service", check.os_service),
+        ("script", check.script_args),
+        ("h2ping", check.h2ping),
         ("alias", is_alias(check)),
     )
     return next((kind for kind, value in kinds if value), "")

@@ -40,9 +40,9 @@ async def test_a_failed_or_slow_exec_is_critical(tmp_path: Path, monkeypatch: py
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path / 'docker.sock'}")
     async with docker_engine(tmp_path / "docker.sock"):
         for container, output in (
-            ("nosuch", 'create exec failed for unknown container "nosuch"'),
-            ("old", 'create exec failed since container "old" is paused or stopped'),
-            ("../exec", 'create exec failed for unknown container "../exec"'),
+            ("nosuch", "create exec failed for unknown container nosuch"),
+            ("old", "create exec failed since container old is paused or stopped"),
+            ("../exec", "create exec failed for unknown container ../exec"),
         ):
             check = a_check(DockerContainerID=container, Args=["true"])
             assert await probe_docker(check, ProbeContext()) == ("critical", output)
@@ -60,7 +60,7 @@ async def test_the_engine_can_be_reached_over_tcp(monkeypatch: pytest.MonkeyPatc
 
 async def test_an_unreachable_engine_is_critical(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     check = a_check(DockerContainerID="web", Args=["true"])
-    failed = 'create exec failed for container "web": '
+    failed = "create exec failed for container web: "
     for host, output in (
         (f"unix://{tmp_path}/no.sock", f"{failed}dial unix {tmp_path}/no.sock: connect: no such file or directory"),
         ("tcp://127.0.0.1:1", f"{failed}dial tcp 127.0.0.1:1: connect: connection refused"),

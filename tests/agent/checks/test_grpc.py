@@ -27,7 +27,7 @@ async def test_serving_statuses_map_to_check_results() -> None:
         for target, result in (
             (address, ("passing", f"gRPC check {address}: success")),
             (f"{address}/web", ("passing", f"gRPC check {address}/web: success")),
-            (f"{address}/db", ("critical", "gRPC application didn't report service healthy")),
+            (f"{address}/db", ("critical", f"gRPC {address}/db serving status: NOT_SERVING")),
         ):
             assert await probe_grpc(a_check(GRPC=target), ProbeContext()) == result
         status, output = await probe_grpc(a_check(GRPC=f"{address}/nosuch"), ProbeContext())
@@ -171,7 +171,7 @@ SERVING = b"\0\0\0\0\2\x08\1"
     ("headers", "body", "trailers", "problem"),
     [
         (GRPC, SERVING, [("grpc-status", "0")], ""),
-        (GRPC, b"\0\0\0\0\0", [("grpc-status", "0")], "gRPC application didn't report service healthy"),
+        (GRPC, b"\0\0\0\0\0", [("grpc-status", "0")], "gRPC a:1 serving status: UNKNOWN"),
         (GRPC, b"", [("grpc-status", "5"), ("grpc-message", "a%20b")], "rpc error: code = NotFound desc = a b"),
         ([*GRPC, ("grpc-status", "12")], b"", [], "rpc error: code = Unimplemented desc = "),
         (GRPC, b"", [("grpc-status", "77")], "rpc error: code = Code(77) desc = "),

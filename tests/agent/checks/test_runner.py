@@ -41,6 +41,9 @@ class HereAndThere(Caller):
     def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
         return [check for check in self.checks if owner_key(check) == service_id]
 
+    def alias_tokens(self, check_id):
+        return ("",)
+
     async def wait_for_change(self, seconds: float) -> None:
         await self.changed.wait()
         self.changed.clear()
@@ -98,11 +101,11 @@ async def test_the_remaining_ttl_is_honoured(world: Any) -> None:
 
 async def test_the_status_changes_only_when_a_threshold_is_reached(world: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     runner, seen, _ = world
-    results = ["critical"] * 4 + ["passing"] * 3
+    results = ["critical"] + ["passing"] * 2 + ["critical"] * 3 + ["passing"]
     pauses: list[float] = []
 
     async def probe(check: CheckType, tools: ProbeContext) -> Result:
-        return results.pop(0) if results else "passing", "out"
+        return results.pop(0), f"run {len(pauses)}"
 
     real_sleep = asyncio.sleep
 
@@ -112,15 +115,12 @@ async def test_the_status_changes_only_when_a_threshold_is_reached(world: Any, m
 
     monkeypatch.setitem(runner_module.PROBES, "tcp", probe)
     monkeypatch.setattr(runner_module.asyncio, "sleep", sleep)
-    check = a_check(TCP="x:1", Interval="7s", SuccessBeforePassing=2, FailuresBeforeWarning=1, FailuresBeforeCritical=2)
+    check = a_check(TCP="x:1", Interval="7s", SuccessBeforePassing=2, FailuresBeforeWarning=2, FailuresBeforeCritical=3)
     runner.add(ScopedID("c"), check, "passing")
-    while len(seen) < 7:
+    while len(pauses) < 8:
         await real_sleep(0)
-    assert [status for _, status, _ in seen] == [
-        *("critical",),  # The counters start at their thresholds.
-        *("critical", "critical", "critical"),
-        *("critical", "critical", "passing"),
-    ]
+    reported = {output: status for _, status, output in seen}
+    assert reported == {"run 1": "critical", "run 3": "passing", "run 5": "warning", "run 6": "critical"}
     assert 0 <= pauses[0] <= 7
     assert set(pauses[1:7]) == {7}
 
@@ -219,10 +219,12 @@ async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> Non
     around.remote_changed.set()
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Service db could not be found on node far")
+    await until_async(lambda: len(around.asked) == 3)
     around.remote = NoLeader()
     around.remote_changed.set()
     await until_async(lambda: seen)
-    assert seen.pop() == ("a", "critical", "Failed to watch the aliased service: No cluster leader")
+    assert len(around.asked) > 3, "a single failure changes nothing"
+    assert seen.pop() == ("a", "critical", "Failure checking aliased node or service: No cluster leader")
 
 
 async def test_an_alias_of_an_unknown_node_is_critical(world: Any) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.checks.probe import OutputTail, ProbeContext, truncate_output
+from agent.checks.probe import OutputTail, ProbeAborted, ProbeContext, truncate_output
 from agent.checks.script import probe_script
 from tests.agent.checks.counterparts import a_check
 
@@ -30,7 +30,9 @@ async def test_a_missing_program_is_critical() -> None:
         ("/etc/passwd", "fork/exec /etc/passwd: permission denied"),
         ("", "exec: no command"),
     ):
-        assert await probe_script(a_check(Args=[program]), ProbeContext()) == ("critical", output)
+        with pytest.raises(ProbeAborted) as raised:
+            await probe_script(a_check(Args=[program]), ProbeContext())
+        assert str(raised.value) == output
 
 
 async def test_the_end_of_a_long_output_is_kept() -> None:
@@ -47,9 +49,9 @@ async def test_a_timeout_kills_the_program_and_its_children(tmp_path: Path, last
     pids = tmp_path / "pids"
     script = f"echo started; sleep 600 & echo $! > {pids}; echo $$ >> {pids}; {last}"
     check = a_check(Args=["sh", "-c", script], Timeout="300ms")
-    status, output = await probe_script(check, ProbeContext())
-    assert status == "critical"
-    assert output == "Timed out (300ms) running check\n\nstarted\n"
+    with pytest.raises(ProbeAborted) as raised:
+        await probe_script(check, ProbeContext())
+    assert str(raised.value) == "Timed out (300ms) running check\n\nstarted\n"
     child, shell = (int(pid) for pid in pids.read_text().split())
     for pid in (child, shell):
         for _ in range(200):

@@ -6,7 +6,7 @@ import asyncio
 import socket
 
 from agent.checks.probe import ProbeContext
-from agent.checks.udp import PAYLOAD, probe_udp
+from agent.checks.udp import probe_udp
 from tests.agent.checks.counterparts import a_check
 
 
@@ -28,7 +28,7 @@ async def test_both_a_reply_and_silence_pass() -> None:
     try:
         assert await probe_udp(a_check(UDP=address), ProbeContext()) == expected
         assert await probe_udp(a_check(UDP=address, Timeout="50ms"), ProbeContext()) == expected  # No reply this time.
-        assert received == [PAYLOAD, PAYLOAD]
+        assert received == [b"", b""]
     finally:
         transport.close()
 

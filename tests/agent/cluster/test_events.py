@@ -5,7 +5,7 @@ import uuid
 import msgpack
 import pytest
 
-from agent.cluster.events import Event, Events, decode
+from agent.cluster.events import Event, Events, decode, index_of_events
 from gossip.core import UserEvent
 
 
@@ -28,7 +28,7 @@ def gossiped(payload: bytes, name: str = "consul:event:deploy") -> UserEvent:
 async def test_invalid_events_are_dropped(body: object) -> None:
     events = Events("node1", list)
     events.on_gossip(gossiped(msgpack.packb(body)))
-    assert await events.list_blocking("", 0, 0.0) == ([], 1)
+    assert events.find("") == []
 
 
 async def test_an_event_arrives_unchanged() -> None:
@@ -36,9 +36,9 @@ async def test_an_event_arrives_unchanged() -> None:
     assert decode(gossiped(b"\xc1")) is None
     events = Events("node1", list)
     events.on_gossip(gossiped(sent.encode()))
-    found, index = await events.list_blocking("deploy", 0, 0.0)
+    found = events.find("deploy")
     assert [(one.id, one.payload, one.ltime) for one in found] == [(sent.id, b"\xff\x00", 7)]
-    assert index > 1
+    assert index_of_events(found) > index_of_events([]) == 1
 
 
 def test_a_service_filter_looks_in_the_namespace_of_its_event() -> None:

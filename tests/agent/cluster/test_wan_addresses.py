@@ -1,6 +1,6 @@
 """WAN address translation for nodes and services in another datacenter."""
 
-from agent.cluster.wan_addresses import translate_addresses
+from agent.cluster.wan_addresses import TRANSLATED_TAG, translate_addresses
 from model.structs.catalog import CheckServiceNode, Node, NodeService, NodeServices, ServiceAddress, ServiceNode
 from model.structs.catalog_rpc import IndexedCheckServiceNodes, IndexedNodes, IndexedNodeServices, IndexedServiceNodes
 from model.structs.queries import PreparedQueryExecuteResponse
@@ -51,7 +51,7 @@ def test_catalog_replies_are_translated() -> None:
 
 def test_dns_gets_the_wan_address_for_each_ip_family() -> None:
     (found,) = translate_addresses(IndexedNodes(nodes=[FAR]), "dc1", for_dns=True).nodes
-    assert found.address == "51.0.0.1" and found.tagged_addresses["lan_ipv4"] == "51.0.0.1"
+    assert found.tagged_addresses == {TRANSLATED_TAG: "51.0.0.1", "lan_ipv4": "51.0.0.1"}
 
 
 def test_an_address_without_a_wan_equivalent_is_unchanged() -> None:

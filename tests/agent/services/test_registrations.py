@@ -593,3 +593,14 @@ async def test_a_registration_that_is_taken_back_returns_the_service_to_its_file
     await agent.reload(Config(node_name="node1"))
     assert not agent.local.services and not agent.local.checks
     await agent.close()
+
+
+async def test_a_repeated_registration_restarts_the_time_until_reaping() -> None:
+    agent, check = an_agent(None), {**TTL, "CheckID": "web", "DeregisterCriticalServiceAfter": "1m"}
+    await register(agent, Name="web", Check=check)
+    agent.update_ttl_check(ScopedID("web"), "critical", "")
+    due = time.monotonic() + 60
+    assert agent.find_reapable(due) == ids("web")
+    await register(agent, Name="web", Check=check)
+    assert agent.find_reapable(due) == set()
+    await agent.checks.close()

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.config.definitions.watch_types import InvalidWatch, create_query, next_index
+from agent.config.definitions.watch_types import InvalidWatch, create_query
 from agent.config.definitions.watches import parse_watch
 from agent.watches.runner import run_handler
+from agent.watches.watch import Watch
 from tests.support.process import Agent, dev_agent
 
 
@@ -61,7 +62,10 @@ def test_invalid_watches_are_rejected(kind: str, given: dict[str, object], reaso
 
 
 def test_an_index_that_goes_backwards_is_reset() -> None:
-    assert (next_index(7, 9, True), next_index(9, 7, True), next_index(9, 7, False)) == (9, 0, 7)
+    watch = Watch(create_query("services", {}))
+    for index, expected in ((7, {"index": 7}), (9, {"index": 9}), (5, {})):
+        watch.on_response(200, b"{}", index)
+        assert watch.params == expected
 
 
 async def test_a_handler_that_does_not_answer_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:

@@ -258,3 +258,12 @@ def test_no_response_is_sent_to_a_non_member_address() -> None:
     a.respond(QueryReceived("work", b"", {**fields, "SourceNode": "b"}), b"large")
     (packet,) = a.outbox[sent:]
     assert isinstance(packet, SendPacket) and packet.address == ("10.0.0.2", 8301)
+
+
+def test_the_events_of_one_packet_arrive_in_their_order() -> None:
+    network = Network(1)
+    sender, _ = network.pool("a", "b")
+    for name in "123":
+        sender.fire(name, b"", False)
+    network.run(3)
+    assert "".join(one.name for one in network.others if type(one).__name__ == "UserEvent") == "123123"

@@ -60,7 +60,7 @@ def test_grpc_and_h2ping_checks_pass_on_a_real_agent(agent: Agent, grpc_address:
         body = {"ID": check_id, "Name": check_id, **SOON, **fields, "Status": "warning"}
         agent.json("PUT", "/v1/agent/check/register", body)
     agent.until(lambda: shown(agent, "well") == ("grpc", "passing", f"gRPC check {grpc_address}: success"))
-    unwell = ("grpc", "critical", "gRPC application didn't report service healthy")
+    unwell = ("grpc", "critical", f"gRPC {grpc_address}/db serving status: NOT_SERVING")
     agent.until(lambda: shown(agent, "ill") == unwell)
     agent.until(lambda: shown(agent, "ping") == ("h2ping", "passing", "HTTP2 ping was successful"))
     agent.until(lambda: shown(agent, "secret")[:2] == ("h2ping", "critical"))

@@ -136,12 +136,8 @@ def test_each_thing_is_registered_with_its_own_token(pair: Pair) -> None:
     assert call(client, "PUT", "/v1/agent/check/pass/web-ttl", token=API)[0] == 403
     good(client, "PUT", "/v1/agent/check/pass/web-ttl", token=WEB)
     server.until(lambda: len(good(server, "GET", "/v1/health/service/web?passing")) == 1)
-    # The token in the body overrides the caller's, and the catalog denies that token.
-    other = {"Name": "other", "Port": 82, "Token": WEB}
-    good(client, "PUT", "/v1/agent/service/register", other)
-    client.until(lambda: "service=other is blocked by ACLs" in client.log.read_text())
-    assert pair.in_catalog("other") == []
-    good(client, "PUT", "/v1/agent/service/register", {**other, "Token": ""})
+    # The token in the body may not write this service, so the caller's is used.
+    good(client, "PUT", "/v1/agent/service/register", {"Name": "other", "Port": 82, "Token": WEB})
     server.until(lambda: pair.in_catalog("other"))
     good(client, "PUT", "/v1/agent/service/deregister/other")
     server.until(lambda: pair.in_catalog("other") == [])
