@@ -16,10 +16,12 @@ _TYPES = {
     ".ico": "image/x-icon",
     ".json": "application/json",
     ".map": "application/json",
-    ".png": "image/png",
     ".txt": "text/plain; charset=utf-8",
-    ".woff": "font/woff",
-    ".woff2": "font/woff2",
+    ".jpg": "image/jpeg",
+    ".mjs": "text/javascript; charset=utf-8",
+    ".wasm": "application/wasm",
+    **{f".{name}": f"image/{name}" for name in ("avif", "gif", "jpeg", "png", "webp")},
+    **{f".{name}": f"font/{name}" for name in ("otf", "ttf", "woff", "woff2")},
 }
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'self'; "
@@ -94,6 +96,15 @@ def _has_tag(header: str, tag: str) -> bool:
     return any(item in ("*", f'"{tag}"') for item in listed)
 
 
+def _choose_file(path: str, directory: str) -> str:
+    if not directory:
+        return path if "." in path and "/" not in path else "index.html"
+    if Path(path).suffix in _TYPES:
+        return path
+    own_index = str(Path(path, "index.html"))
+    return own_index if _read(Path(directory), own_index) is not None else "index.html"
+
+
 def serve_file(
     path: str, base: str, known_tags: str = "", directory: str = "", datacenter: str = "", has_namespaces: bool = False
 ) -> StaticResponse:
@@ -104,8 +115,7 @@ def serve_file(
     `If-None-Match` header. With a `directory`, its files are the UI: they are served unchanged and without our content
     security policy, which is not designed for them.
     """
-    is_file = "." in path.rpartition("/")[2] and (bool(directory) or "/" not in path)
-    name = path if is_file else "index.html"
+    name = _choose_file(path, directory)
     file = _read_custom(directory, name) if directory else _read_bundled(name)
     headers = {
         "Content-Security-Policy": CONTENT_SECURITY_POLICY,

@@ -224,24 +224,23 @@ class Cache:
             hit = entry is not None
             if entry is None:
                 entry = self._follow(key, method, bare_args, await self._caller.call(method, bare_args))
-        if args.min_query_index and entry.index == args.min_query_index:
+        if args.min_query_index and entry.index <= args.min_query_index:
             hit = False
+            known = range(entry.index, args.min_query_index + 1)  # A lower index, as after a restore, is news too.
             seconds = min(args.max_query_time / 1e9 if args.max_query_time > 0 else default_wait, max_wait)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds) as scope:
-                    while entry.index == args.min_query_index and not entry.is_closed:
+                    while entry.index in known and not entry.is_closed:
                         await entry.changes.wait()
             if entry.long_poll is not None and isinstance(entry.long_poll.error, _REFUSALS):
                 raise copy.copy(entry.long_poll.error)
-            if entry.index == args.min_query_index and entry.is_closed:
+            if entry.index in known and entry.is_closed:
                 # It is no longer followed. Following it again could evict the next one that is awaited.
                 left = max(1, round(((scope.when() or 0.0) - asyncio.get_running_loop().time()) * SECOND))
                 waiting = msgspec.structs.replace(bare_args, min_query_index=entry.index, max_query_time=left)
                 reply = await self._caller.call(method, waiting)
                 return CacheResult(reply if index_of(reply) >= entry.index else entry.reply, False, 0.0)
             entry.used = self._clock()
-        elif args.min_query_index:
-            hit = False
         age = self._clock() - entry.lost if entry.lost is not None else 0.0
         return CacheResult(entry.reply, hit, age, entry.followed if entry.followed.is_valid else None)
 

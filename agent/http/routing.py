@@ -30,6 +30,7 @@ from model.errors import (
     RpcError,
     SamenessGroupNotFound,
     TooManyReads,
+    TooManySignatures,
     TooManyWrites,
 )
 from model.go.durations import SECOND, DurationError, parse_duration
@@ -93,7 +94,7 @@ def rpc_error(error: RpcError) -> ApiResponse:
     status = 500
     if isinstance(error, AccessDenied):
         status = 403
-    elif isinstance(error, (RateLimited, TooManyReads)):
+    elif isinstance(error, (RateLimited, TooManyReads, TooManySignatures)):
         status = 429
     elif isinstance(error, TooManyWrites):
         status = 503
@@ -125,7 +126,7 @@ def find_token(params: Mapping[str, list[str]], headers: Mapping[str, str]) -> s
     if "Authorization" not in headers:
         return ""
     scheme, _, value = headers["Authorization"].partition(" ")
-    return value.strip() if scheme.lower() == "bearer" else ""
+    return value.strip().partition(" ")[0] if scheme.lower() == "bearer" else ""
 
 
 class ApiRequest:
@@ -282,20 +283,23 @@ class ApiRequest:
             raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
         if self.wants_cached and consistent:
             raise HttpError(400, "Cannot specify ?cached with ?consistent, conflicting semantics.")
-        if self.param("max_stale"):
-            try:
-                self._max_stale = max(0, parse_duration(self.param("max_stale")))
-            except DurationError:
-                raise HttpError(400, f'Invalid max_stale value "{self.param("max_stale")}"') from None
+        if (max_stale := self._parse_max_stale()) > 0:
             if consistent:
                 raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
-            stale = True
-        elif not (stale or consistent or self.has("leader")) and self.path.startswith(_DISCOVERY):
+            self._max_stale, stale = max_stale, True
+        elif not (stale or consistent or self.has("leader") or self.wants_cached) and self.path.startswith(_DISCOVERY):
             limit = self.agent.config.discovery_max_stale
             if limit > 0:
                 self._max_stale, stale = round(limit * SECOND), True
         self.cache_control()
         return {"allow_stale": stale, "require_consistent": consistent}
+
+    def _parse_max_stale(self) -> int:
+        text = self.param("max_stale")
+        try:
+            return parse_duration(text) if text else 0
+        except DurationError:
+            raise HttpError(400, f'Invalid max_stale value "{text}"') from None
 
     @property
     def wants_cached(self) -> bool:
@@ -318,7 +322,7 @@ class ApiRequest:
         """Return how old a cached response may be, from `Cache-Control`. Raises HttpError 400."""
         seconds: dict[str, int] = {}
         must_revalidate = False
-        for directive in self.headers.get("Cache-Control", "").split(","):
+        for directive in self.headers.get("Cache-Control", "").lower().split(","):
             key, _, value = directive.strip().partition("=")
             if key in ("max-age", "stale-if-error"):
                 if not re.fullmatch(r"[+-]?[0-9]{1,9}", value):
@@ -472,7 +476,7 @@ class ApiRequest:
 
 def _has_any_permission(authz: Authorizer) -> bool:
     return any(authz.allowed_some(kind, "write") or authz.allowed_some(kind, "read") for kind in NAMED_RESOURCES) or (
-        authz.allowed("acl", "write") or authz.allowed("operator", "write")
+        any(authz.allowed(kind, "write") for kind in ("acl", "operator", "mesh", "peering"))
     )
 
 

@@ -193,7 +193,7 @@ class HttpServer:
 
     def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:
         """Add the headers that all responses have."""
-        headers = {**self._headers, **answer.headers}
+        headers = dict(answer.headers)
         if answer.status != 301 and answer.body != _NOT_FOUND_API_BODY and request.target.startswith("/v1/"):
             # The metrics proxy may forward another agent's response.
             theirs = headers.get("X-Consul-Default-Acl-Policy")
@@ -201,6 +201,9 @@ class HttpServer:
             headers["X-Consul-Default-Acl-Policy"] = f"{ours}, {theirs}" if theirs else ours
         if answer.content_type:
             headers["Content-Type"] = answer.content_type
+        if self._headers:
+            present = {name.lower() for name in headers}
+            headers |= {name: value for name, value in self._headers.items() if name.lower() not in present}
         if (
             answer.size > GZIP_FROM
             and (request.target.startswith("/v1/") or answer.content_type.startswith("text/"))

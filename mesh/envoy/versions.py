@@ -3,6 +3,8 @@
 Release = tuple[int, int]
 """Major and minor number."""
 
+TESTED_VERSION = "1.40.0"
+"""The version in `requirements-envoy.lock`."""
 MIN_RELEASE: Release = (1, 23)
 """The oldest supported release. Earlier ones reject the regular expressions that every intention has."""
 RECONNECT_BACKOFF: Release = (1, 27)

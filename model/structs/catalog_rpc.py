@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
+from model.codec.wire import HIDDEN, INPUT_ONLY, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
     CheckServiceNode,
@@ -46,7 +46,7 @@ class RegisterRequest(Wire, frozen=True):
     service: NodeService | None = None
     skip_node_update: bool = False
     tagged_addresses: dict[str, str] | None = None
-    token: Annotated[str, HIDDEN] = ""
+    token: Annotated[str, INPUT_ONLY] = ""
     create_index: int = 0
     modify_index: int = 0
     namespace: NamespaceReference = ""
@@ -60,7 +60,7 @@ class DeregisterRequest(Wire, frozen=True):
     node: str = ""
     peer_name: str = ""
     service_id: str = ""
-    token: Annotated[str, HIDDEN] = ""
+    token: Annotated[str, INPUT_ONLY] = ""
     namespace: NamespaceReference = ""
 
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, OwnPartition, Wire
+from model.codec.wire import INPUT_ONLY, OwnPartition, Wire
 from model.structs.base import Meta
 
 
@@ -42,7 +42,7 @@ class CoordinateUpdateRequest(Wire, frozen=True):
     datacenter: str = ""
     node: str = ""
     segment: str = ""
-    token: Annotated[str, HIDDEN] = ""
+    token: Annotated[str, INPUT_ONLY] = ""
 
 
 class IndexedCoordinates(Meta, frozen=True):

@@ -52,11 +52,12 @@ class LabAgent(Agent):
     def address(self, port_name):
         return f"127.0.0.1:{self.ports[port_name]}"
 
-    def send(self, method, path, body=None, token=MANAGEMENT_TOKEN):
-        """Send a request for a path below `/v1/`. A body other than bytes is sent as JSON."""
+    def send(self, method, path, body=None, token=MANAGEMENT_TOKEN, headers=None):
+        """Send a request; a relative path is below `/v1/`. A body other than bytes is sent as JSON."""
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        headers = (headers or {}) | ({"X-Consul-Token": token} if token else {})
         with closing(http.client.HTTPConnection(self.address("http"), timeout=60)) as connection:
-            connection.request(method, f"/v1/{path}", data, {"X-Consul-Token": token} if token else {})
+            connection.request(method, path if path.startswith("/") else f"/v1/{path}", data, headers)
             response = connection.getresponse()
             return Response(response.status, response.read().decode(), response.headers)
 

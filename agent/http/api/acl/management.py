@@ -2,6 +2,7 @@
 
 from functools import partial
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 
@@ -124,7 +125,8 @@ async def _set_policy(request: ApiRequest, policy: ACLPolicy) -> Any:
 @acl_route("GET", "/v1/acl/policy/name/", Operation("{name}", READ, answer=ACLPolicy), prefix=True)
 async def policy_by_name(request: ApiRequest) -> Any:
     """A policy by its name."""
-    return await _read_policy(request, policy_name=request.require_rest("policy Name"))
+    name = unquote(request.require_rest("policy Name"))  # The Go client escapes a slash twice.
+    return await _read_policy(request, policy_name=name)
 
 
 async def _read_policy(request: ApiRequest, **which: Any) -> Any:

@@ -18,6 +18,7 @@ from gossip.attached_members import from_row
 from gossip.driver import JoinError
 from model.budget import charge
 from model.errors import UnknownMethod
+from model.go.booleans import FALSE
 from model.go.json import encode_json
 from model.membership import ALL_SEGMENTS, LeaveRequest, MemberList, MembersRequest
 
@@ -38,7 +39,6 @@ async def describe_self(request: ApiRequest) -> Any:
 @route("GET", "/v1/agent/version", Operation(answer=dict[str, str]))
 async def version(request: ApiRequest) -> Any:
     """The version of Consul that this agent is compatible with."""
-    await request.require("agent", "read", request.agent.config.node_name)
     return {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
 
 
@@ -84,7 +84,7 @@ async def members(request: ApiRequest) -> Any:
 
 def _is_wan(request: ApiRequest) -> bool:
     """Return whether the request is about the WAN pool; the parameter without a value does not count."""
-    return request.param("wan") in ("1", "true")
+    return request.param("wan") not in ("", *FALSE)
 
 
 @route("PUT", "/v1/agent/join/", Operation("{address}", (WAN,)), prefix=True)

@@ -60,8 +60,12 @@ def _compose_health(request: ApiRequest, service_row: NodeService) -> tuple[str,
     return status, body
 
 
-def _wants_text(request: ApiRequest) -> bool:
-    return request.param("format") == "text" or request.headers.get("Accept", "").startswith("text/plain")
+def _respond(request: ApiRequest, status_code: int, reason: str, body: Any) -> ApiResponse:
+    """Return the reason as text if the request asks for that, and otherwise the body."""
+    headers = {"X-Consul-Reason": reason} if reason.isascii() and reason.isprintable() else {}
+    if request.param("format") == "text" or request.headers.get("Accept", "").startswith("text/plain"):
+        return ApiResponse(reason.encode("utf-8", "replace"), status_code, TEXT, headers)
+    return ApiResponse(encode_json(body, request.pretty), status_code, JSON, headers)
 
 
 @route(
@@ -76,15 +80,11 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     if not request.rest:
         raise HttpError(500, "Missing serviceID")
     if service_row is None:
-        if _wants_text(request):
-            raise HttpError(404, f"ServiceId {request.rest} not found")
         missing_body = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
-        return ApiResponse(encode_json(missing_body, request.pretty), 404, JSON)
+        return _respond(request, 404, f"ServiceId {request.rest} not found", missing_body)
     (await request.authorizer()).within(service_row.namespace).require("service", "read", service_row.service)
     status, body = _compose_health(request, service_row)
-    if _wants_text(request):
-        return ApiResponse(status.encode(), _STATUS_CODES[status], TEXT)
-    return ApiResponse(encode_json(body, request.pretty), _STATUS_CODES[status], JSON)
+    return _respond(request, _STATUS_CODES[status], status, body)
 
 
 @route(
@@ -112,12 +112,8 @@ def _health_by_name(request: ApiRequest, namespace: Stored, authz: Authorizer) -
         and authz.within(key.namespace).service_read(row.service)
     ]
     if not rows:
-        if _wants_text(request):
-            raise HttpError(404, f"ServiceName {request.rest} Not Found")
-        return ApiResponse(encode_json([]), 404, JSON)
+        return _respond(request, 404, f"ServiceName {request.rest} Not Found", [])
     results = [_compose_health(request, row) for row in rows]
     order = tuple(reversed(HealthStatus))
     worst = next(status for status in order if any(item == status for item, _ in results))
-    if _wants_text(request):
-        return ApiResponse(worst.encode(), _STATUS_CODES[worst], TEXT)
-    return ApiResponse(encode_json([body for _, body in results], request.pretty), _STATUS_CODES[worst], JSON)
+    return _respond(request, _STATUS_CODES[worst], worst, [body for _, body in results])

@@ -12,6 +12,7 @@ from agent.http.context import AgentContext
 from agent.telemetry.logs import internal_errors
 from eventloop.tasks import count_tasks
 from gossip.core import Member
+from mesh.envoy.versions import TESTED_VERSION
 from model.codec.wire import Wire
 from model.go.json import to_json
 
@@ -69,7 +70,11 @@ def _xds(config: Config) -> dict[str, Any]:
     """Return the ports of the xDS server, and the supported proxies."""
     ports = config.ports
     secure = ports.grpc_tls if config.tls.grpc.cert_file or config.tls.grpc.use_auto_cert else -1
-    return {"SupportedProxies": {}, "Port": ports.grpc, "Ports": {"Plaintext": ports.grpc, "TLS": secure}}
+    return {
+        "SupportedProxies": {"envoy": [TESTED_VERSION]},  # Nomad starts the image of the first one.
+        "Port": secure if secure > 0 else ports.grpc,
+        "Ports": {"Plaintext": ports.grpc, "TLS": secure},
+    }
 
 
 def stats(agent: AgentContext) -> dict[str, dict[str, str]]:

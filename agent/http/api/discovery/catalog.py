@@ -52,7 +52,7 @@ def source(request: ApiRequest) -> QuerySource:
         return QuerySource()
     node = request.agent.config.node_name if near == "_agent" else near
     ip = request.remote if near == "_ip" else ""
-    return QuerySource(datacenter=request.agent.config.datacenter, node=node, ip=ip)
+    return QuerySource(datacenter=request.datacenter, node=node, ip=ip)
 
 
 def _query_options(request: ApiRequest) -> dict[str, Any]:
@@ -81,9 +81,9 @@ async def register(request: ApiRequest) -> bool:
 
 
 def _complete(args: Any, request: ApiRequest) -> Any:
-    """Return a body with the datacenter and the namespace that it leaves out."""
+    """Return a body with the datacenter and the namespace that it leaves out. Its `Token` is ignored."""
     datacenter = args.datacenter or request.agent.config.datacenter
-    return msgspec.structs.replace(args, datacenter=datacenter, namespace=args.namespace or request.namespace)
+    return msgspec.structs.replace(args, token="", datacenter=datacenter, namespace=args.namespace or request.namespace)
 
 
 @route("PUT", "/v1/catalog/deregister", Operation(body=DeregisterRequest, answer=bool))

@@ -10,7 +10,7 @@ from agent.http.numbers import parse_bool, parse_signed
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route, rpc_error
 from agent.http.tenants import confirm_tenants
 from model.codec.bare_json import to_bare_json
-from model.errors import AccessDenied, InvalidNamespace, NamespaceNotFound, NamespacesDisabled, QueryNotFound, RpcError
+from model.errors import QueryNotFound, RpcError
 from model.go.json import encode_json, to_json
 from model.namespaces import NAMESPACES_IN_JSON, spelled
 from model.structs.base import Meta
@@ -46,14 +46,12 @@ EXECUTED = {
 
 
 def _error_response(error: RpcError, request: ApiRequest, headers: bool = True) -> ApiResponse:
-    status = 403 if isinstance(error, AccessDenied) else 500
-    if isinstance(error, (InvalidNamespace, NamespacesDisabled, NamespaceNotFound)):
-        status = rpc_error(error).status
-    elif isinstance(error, QueryNotFound) and not request.wants_cached:
-        status = 404
-    text = QueryNotFound.TEXT if isinstance(error, QueryNotFound) else error.text
-    extra = meta_headers(Meta(), request, consistency=False) if headers else {}
-    return ApiResponse(text.encode(), status, TEXT, extra)
+    response = rpc_error(error)
+    if isinstance(error, QueryNotFound):
+        response = ApiResponse(QueryNotFound.TEXT.encode(), 500 if request.wants_cached else 404, TEXT)
+    if headers:
+        response.headers |= meta_headers(Meta(), request, consistency=False)
+    return response
 
 
 @route("GET", "/v1/query", Operation(query=READ, answer=list[PreparedQuery]))

@@ -141,6 +141,11 @@ async def node_sessions(request: ApiRequest) -> ApiResponse:
     )
 
 
+def _within_segment(request: ApiRequest, reply: IndexedCoordinates) -> list[Coordinate]:
+    rows = reply.coordinates or []
+    return [row for row in rows if row.segment == request.param("segment")] if request.has("segment") else rows
+
+
 def _require_coordinates(request: ApiRequest) -> None:
     if request.agent.config.disable_coordinates:
         raise HttpError(401, "Coordinate support disabled")
@@ -165,11 +170,9 @@ async def coordinate_datacenters(request: ApiRequest) -> Any:
 async def coordinate_nodes(request: ApiRequest) -> ApiResponse:
     """The network coordinates of all nodes."""
     _require_coordinates(request)
-    segment = request.param("segment")
 
     def respond(reply: IndexedCoordinates) -> ApiResponse:
-        rows = [row for row in reply.coordinates or [] if not request.has("segment") or row.segment == segment]
-        return request.json(rows, reply, consistency=False)
+        return request.json(_within_segment(request, reply), reply, consistency=False)
 
     return await request.answer("Coordinate.ListNodes", DCSpecificRequest(**request.query_options()), respond)
 
@@ -179,7 +182,7 @@ async def coordinate_nodes(request: ApiRequest) -> ApiResponse:
     "/v1/coordinate/node/",
     Operation(
         "{node}",
-        READ,
+        (*READ, SEGMENT),
         answer=list[Coordinate],
         statuses={401: "Coordinates are disabled.", 404: NoBody("The node has no coordinates.")},
     ),
@@ -191,19 +194,22 @@ async def coordinate_node(request: ApiRequest) -> ApiResponse:
     args = NodeSpecificRequest(node=request.rest, **request.query_options())
     reply = await request.call("Coordinate.Node", args)
     headers = meta_headers(reply, request, consistency=False)
-    if not reply.coordinates:
+    rows = _within_segment(request, reply)
+    if not rows:
         return ApiResponse(b"", 404, "", headers)
-    return ApiResponse(encode_json(reply.coordinates, request.pretty), 200, JSON, headers)
+    return ApiResponse(encode_json(rows, request.pretty), 200, JSON, headers)
 
 
 @route(
-    "PUT", "/v1/coordinate/update", Operation(body=CoordinateUpdateRequest, statuses={401: "Coordinates are disabled."})
+    "PUT",
+    "/v1/coordinate/update",
+    Operation(query=WRITE, body=CoordinateUpdateRequest, statuses={401: "Coordinates are disabled."}),
 )
 async def coordinate_update(request: ApiRequest) -> ApiResponse:
     """Update the network coordinates of a node."""
     _require_coordinates(request)
-    args = await request.body(CoordinateUpdateRequest)
-    if not args.datacenter:
-        args = msgspec.structs.replace(args, datacenter=request.agent.config.datacenter)
+    args = msgspec.structs.replace(await request.body(CoordinateUpdateRequest), token="")
+    if not args.datacenter or request.param("dc") or request.param("datacenter"):
+        args = msgspec.structs.replace(args, datacenter=request.datacenter)
     await request.call("Coordinate.Update", args)
     return ApiResponse()

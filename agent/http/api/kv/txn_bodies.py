@@ -64,7 +64,7 @@ def parse_operations(raw: bytes, limit: int) -> list[TxnOp]:
 def _one_op(raw: Any, limit: int) -> TxnOp:
     """Parse one operation as clients write it: `{"KV": {"Verb", "Key", "Value", "Flags", "Index", "Session"}}` …
 
-    With several members, the KV one wins, or else the first. Raises JsonError, HttpError 413 for a long value.
+    Of several members, the first in `TXN_OP` wins. Raises JsonError, HttpError 413 for a long value.
     """
     if raw is None:
         return TxnOp()
@@ -81,9 +81,10 @@ def _one_op(raw: Any, limit: int) -> TxnOp:
             ops["kv"] = _parse_kv_op(value, limit)
         else:
             ops[kind] = _parse_catalog_op(kind, value)
-    if "kv" in ops:
-        return TxnOp(kv=ops["kv"])
-    return TxnOp(**dict(list(ops.items())[:1]))
+    for kind in map(str.lower, TXN_OP):
+        if kind in ops:
+            return TxnOp(**{kind: ops[kind]})
+    return TxnOp()
 
 
 def _parse_catalog_op(kind: str, raw: Any) -> TxnNodeOp | TxnServiceOp | TxnCheckOp:

@@ -43,7 +43,7 @@ async def apply(request: ApiRequest) -> bool:
     except (JsonError, WeakError) as error:
         raise HttpError(400, f"Request decoding failed: {error}") from None
     op = "upsert"
-    if request.has("cas"):
+    if request.param("cas"):
         op = "upsert-cas"
         entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
     args = ConfigEntryRequest(
@@ -124,7 +124,7 @@ async def delete(request: ApiRequest) -> Any:
     if "kind" in cls.__struct_fields__:
         fields["kind"] = kind
     op = "delete"
-    if request.has("cas"):
+    if request.param("cas"):
         op = "delete-cas"
         fields["modify_index"] = parse_unsigned(request.param("cas"))
     args = ConfigEntryRequest(

@@ -30,6 +30,7 @@ from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, 
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
 from model.errors import AccessDenied, PermissionDenied
+from model.go.booleans import BOOLEANS, TRUE
 from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import spelled, stored
@@ -77,8 +78,10 @@ def shown_roots(reply: IndexedCARoots) -> dict[str, Any]:
 )
 async def roots(request: ApiRequest) -> ApiResponse:
     """The roots, as JSON or (`?pem=true`) as PEM."""
+    if request.param("pem") not in ("", *BOOLEANS):
+        raise HttpError(400, "The 'pem' query parameter must be a boolean value")
     reply = await request.call("ConnectCA.Roots", DCSpecificRequest(**request.query_options()))
-    if request.has("pem") and request.param("pem") in ("true", "1"):
+    if request.param("pem") in TRUE:
         pem = "".join("".join((root.root_cert, *(root.intermediate_certs or ()))) for root in reply.roots or ())
         headers = meta_headers(reply, request)
         return ApiResponse(pem.encode(), 200, "application/pem-certificate-chain", headers)

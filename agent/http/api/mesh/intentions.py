@@ -7,15 +7,11 @@ import msgspec
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from model.errors import (
-    AccessDenied,
     IntentionNotFound,
-    InvalidNamespace,
     MalformedId,
-    NamespaceNotFound,
-    NamespacesDisabled,
     RpcError,
 )
-from model.namespaces import NAMESPACES_IN_JSON, partition_problem, queried
+from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, partition_problem, queried
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,
@@ -50,11 +46,11 @@ class Side(NamedTuple):
 
 
 def one_name(request: ApiRequest, key: str, may_be_empty: bool = False) -> Side:
-    """Return the service that a parameter names. Raises HttpError."""
+    """Return the service that a parameter names; only a source may be a peer's. Raises HttpError."""
     values = request.params.get(key, [])
     if len(values) != 1 or not (values[0] or may_be_empty):
         raise HttpError(500, f"required query parameter '{key}' not set")
-    return parse_name(values[0], key)
+    return parse_name(values[0], key) if key == "source" else own_name(values[0], key)
 
 
 def parse_name(text: str, key: str) -> Side:
@@ -98,13 +94,11 @@ def _between(intention: Intention, source: Side, destination: Side) -> Intention
 
 
 def _intention_error(error: RpcError) -> Exception:
-    if isinstance(error, InvalidNamespace | NamespaceNotFound | NamespacesDisabled):
-        return error
     if isinstance(error, IntentionNotFound):
         return HttpError(404, IntentionNotFound.TEXT)
     if isinstance(error, MalformedId) and not error.text.startswith("Intention lookup"):
         return HttpError(400, error.text)
-    return HttpError(403 if isinstance(error, AccessDenied) else 500, error.text)
+    return error
 
 
 @route("GET", "/v1/connect/intentions", Operation(query=ROWS, answer=list[Intention]))
@@ -149,9 +143,9 @@ def _check_namespaces(intention: Intention) -> None:
     for name, value in (("SourceNS", intention.source_ns), ("DestinationNS", intention.destination_ns)):
         if value not in ("", "default"):
             raise HttpError(400, f"Invalid {name}({value}): Namespaces is a Consul Enterprise feature")
-    if intention.source_partition:
+    if intention.source_partition not in ("", DEFAULT_PARTITION):
         raise HttpError(400, "Cannot specify a source partition with this endpoint")
-    if intention.destination_partition:
+    if intention.destination_partition not in ("", DEFAULT_PARTITION):
         raise HttpError(400, "Cannot specify a destination partition with this endpoint")
 
 
@@ -235,8 +229,7 @@ async def match(request: ApiRequest) -> ApiResponse:
 )
 async def policies(request: ApiRequest) -> ApiResponse:
     """The workload policies that may select instances of a service or gateway, including those for all namespaces."""
-    one_name(request, "destination")
-    side = own_name(request.param("destination"), "destination")
+    side = one_name(request, "destination")
     entry = IntentionMatchEntry(name=side.name, namespace=queried(side.namespace))
     query = IntentionQueryMatch(type="destination", entries=[entry])
 
@@ -259,8 +252,7 @@ async def check(request: ApiRequest) -> Any:
     """Whether a source may call a destination."""
     one_name(request, "source", may_be_empty=True)
     source = own_name(request.param("source"), "source")
-    one_name(request, "destination", may_be_empty=True)
-    destination = own_name(request.param("destination"), "destination")
+    destination = one_name(request, "destination", may_be_empty=True)
     if request.has("source-type") and request.param("source-type") not in ("", "consul"):
         raise HttpError(500, f'unsupported SourceType: "{request.param("source-type")}"')
     query = IntentionQueryCheck(

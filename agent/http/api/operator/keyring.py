@@ -1,5 +1,6 @@
 """/v1/operator/keyring: the keys that encrypt gossip."""
 
+import re
 from typing import Annotated, Any
 
 from agent.http.descriptions import Operation, Param
@@ -37,7 +38,7 @@ async def keyring(request: ApiRequest) -> Any:
     args = KeyringRequest(
         operation=OPERATIONS[request.method],
         key=body.key,
-        relay_factor=_relay_factor(request),
+        relay_factor=_relay_factor(request.param("relay-factor") or str(body.relay_factor)),
         local_only=_local_only(request),
         datacenter=request.agent.config.datacenter,
         token=request.token,
@@ -52,11 +53,8 @@ async def keyring(request: ApiRequest) -> Any:
     return [_response_row(row) for row in rows] if request.method == "GET" else ApiResponse()
 
 
-def _relay_factor(request: ApiRequest) -> int:
-    value = request.param("relay-factor")
-    if not value:
-        return 0
-    if not (value.isascii() and value.lstrip("-").isdigit()):
+def _relay_factor(value: str) -> int:
+    if not re.fullmatch(r"[+-]?[0-9]{1,19}", value):
         raise HttpError(400, f'Error parsing relay factor: strconv.Atoi: parsing "{value}": invalid syntax')
     if not 0 <= int(value) <= MAX_RELAY:
         raise HttpError(400, f"Invalid relay-factor: Relay factor must be in range: [0, {MAX_RELAY}]")

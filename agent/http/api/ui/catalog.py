@@ -157,10 +157,10 @@ def _compose_gateway_services(request: ApiRequest, reply: catalog_rpc.IndexedSer
 def _ingress_addresses(request: ApiRequest, link: GatewayService) -> list[str]:
     """Return the hosts and the port at which an ingress gateway serves a service."""
     config = request.agent.config
-    domain = config.domain.rstrip(".")
+    domains = [domain.rstrip(".") for domain in (config.domain, config.alt_domain) if domain]
     namespace = f"{link.service.namespace}." if link.service.namespace else ""
-    default_host = f"{link.service.name}.ingress.{namespace}{request.datacenter or config.datacenter}.{domain}"
-    return [f"{host}:{link.port}" for host in link.hosts or (default_host,)]
+    default_hosts = [f"{link.service.name}.ingress.{namespace}{request.datacenter}.{domain}" for domain in domains]
+    return [f"{host}:{link.port}" for host in link.hosts or default_hosts]
 
 
 @route("GET", "/v1/internal/ui/gateway-intentions/", Operation("{name}", READ, answer=list[Intention]), prefix=True)
@@ -174,17 +174,16 @@ async def gateway_intentions(request: ApiRequest) -> ApiResponse:
     )
 
 
-@route("GET", "/v1/internal/ui/exported-services", Operation(query=(*READ, PEER), answer=list[str]))
+@route("GET", "/v1/internal/ui/exported-services", Operation(query=(*READ, PEER), answer=list[dict[str, Any]]))
 async def exported_services(request: ApiRequest) -> ApiResponse:
     """The services that a peer may use."""
     args = catalog_rpc.ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
-    return await request.answer(
-        "Internal.ExportedServicesForPeer",
-        args,
-        lambda reply: request.json(
-            [qualified(row.name, row.namespace) for row in reply.services or ()], reply, consistency=False
-        ),
-    )
+
+    def respond(reply: catalog_rpc.IndexedServiceList) -> ApiResponse:
+        rows = [Summary(service).connected_row() | {"Datacenter": args.datacenter} for service in reply.services or ()]
+        return request.json(rows, reply, consistency=False)
+
+    return await request.answer("Internal.ExportedServicesForPeer", args, respond)
 
 
 KIND = Param("kind", "Kind of the service; required, but may be empty.", required=True)

@@ -63,18 +63,16 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
     proxy = config.metrics_proxy
     if not config.ui or not proxy.base_url:
         raise HttpError(404, "Metrics proxy is not enabled")
-    authz = await request.authorizer()  # The backend may have data about everything.
+    # The backend may have data about everything. The agent's default token is often meant only for DNS.
+    authz = await request.agent.access.authorizer(request.own_token)
     authz.require_every("node", "read")
     authz.within(request.agent.namespaces.every).require_every("service", "read")
     url = proxied_url(proxy, request.rest)
     if url is None:
         return ApiResponse(b"", 403)
-    pairs = [(name, value) for name, values in request.params.items() for value in values]
-    headers = [
-        (name, value)
-        for name, value in request.headers.items()
-        if name.lower() not in _DROPPED_HEADERS | _AGENT_HEADERS
-    ]
+    pairs = [(name, value) for name, values in request.params.items() for value in values if name != "token"]
+    dropped = _DROPPED_HEADERS | _AGENT_HEADERS | {name.lower() for name, _ in proxy.add_headers}
+    headers = [(name, value) for name, value in request.headers.items() if name.lower() not in dropped]
     backend_request = Request("GET", f"{url}?{urlencode(pairs)}" if pairs else url, [*headers, *proxy.add_headers])
     backend = AsyncExitStack()
     try:

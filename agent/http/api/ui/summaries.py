@@ -29,7 +29,8 @@ class Summary:
         self.sleeping_ids: set[tuple[str, str]] = set()
         self.checks: dict[tuple[str, str], HealthCheck] = {}
         self.gateway: dict[str, Any] = {}
-        self.transparent = self.native = self.with_proxy = self.with_gateway = False
+        self.proxy_modes: set[str] = set()
+        self.native = self.with_gateway = False
 
     def add(self, service: NodeService, node: str, datacenter: str, checks: Iterable[HealthCheck]) -> None:
         """Count an instance."""
@@ -70,7 +71,7 @@ class Summary:
             "ChecksWarning": warning,
             "ChecksCritical": len(statuses) - passing - warning,
             "GatewayConfig": self.gateway,
-            "TransparentProxy": self.transparent,
+            "TransparentProxy": self.proxy_modes == {"transparent"},
             "ConnectNative": self.native,
             **({"SleepingInstances": len(self.sleeping_ids & self.instance_ids)} if self.sleeping_ids else {}),
             **(self._explain() if explain and passing < len(statuses) else {}),
@@ -82,7 +83,8 @@ class Summary:
 
     def connected_row(self, explain: bool = False) -> dict[str, Any]:
         """Return the row, and whether proxies and gateways connect the service."""
-        return {**self.row(explain), "ConnectedWithProxy": self.with_proxy, "ConnectedWithGateway": self.with_gateway}
+        with_proxy = bool(self.proxy_modes)
+        return {**self.row(explain), "ConnectedWithProxy": with_proxy, "ConnectedWithGateway": self.with_gateway}
 
 
 def explain_health(checks: Iterable[HealthCheck]) -> str:
@@ -122,10 +124,9 @@ def summarize(
         if service.kind == CONNECT_PROXY:
             destination = get_summary(service.namespace, service.proxy.destination_service_name)
             destination.add_checks(instance.checks or (), node.node, service.proxy.destination_service_id)
-            destination.with_proxy = True
-            destination.transparent |= service.proxy.mode == "transparent"
+            destination.proxy_modes.add(service.proxy.mode)
     for summary in summaries.values():
-        summary.with_gateway = summary.service in gateway_services
+        summary.with_gateway = summary.instances > 0 and summary.service in gateway_services
         if count := link_counts[summary.service]:
             summary.gateway = {"AssociatedServiceCount": count}
     return {summaries[key].service: summaries[key] for key in sorted(summaries)}
