@@ -130,6 +130,15 @@ def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> None
             _add_authority_file(context, "ca_path", path)
 
 
+def find_skipped_authorities(ca_path: str) -> list[Path]:
+    """Return the files below a directory that `add_authorities` does not read; none if it is unusable."""
+    try:
+        trusted = {path.resolve() for path in _list_files(ca_path)}
+        return sorted(path for path in Path(ca_path).rglob("*") if path.is_file() and path.resolve() not in trusted)
+    except (AuthorityError, OSError):
+        return []
+
+
 def _configure_like_go(context: ssl.SSLContext) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -176,13 +185,19 @@ def _add_valid_certificates(context: ssl.SSLContext, path: Path) -> None:
                 context.load_verify_locations(cadata=certificate)
 
 
-def _list_files(directory: str) -> list[Path]:
+def _list_files(ca_path: str) -> list[Path]:
+    """List the files in a directory, or else those of all its subdirectories. A file stands for itself.
+
+    Subdirectories beside files are skipped: an installation of an earlier release may keep retired CAs there.
+    """
+    root = Path(ca_path)
     try:
-        paths = sorted(path for path in Path(directory).iterdir() if path.is_file())
+        paths = [root] if root.is_file() else sorted(filter(Path.is_file, root.iterdir()))
+        paths = paths or sorted(filter(Path.is_file, root.rglob("*")))
     except OSError as error:
-        raise AuthorityError("ca_path", file_text("open", directory, error)) from None
+        raise AuthorityError("ca_path", file_text("open", ca_path, error)) from None
     if not paths:
-        raise AuthorityError("ca_path", f"{directory} contains no files")
+        raise AuthorityError("ca_path", f"{ca_path} contains no files")
     return paths
 
 

@@ -4,7 +4,7 @@ Source: the public protocol of Consul's server port.
 """
 
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 
 from rpc.tls import TlsProtocol
@@ -93,7 +93,7 @@ class Security:
         hosts = self._operator_signed_hosts(tls) if tls is not None else None
         if hosts is None:
             return False
-        if rules.server_name.lower() in hosts:
+        if covers_host(hosts, rules.server_name):
             return True
         _, _, domain = rules.server_name.lower().partition(".")
         return not rules.verify_server_hostname and not hosts & {f"client.{domain}", f"cli.{domain}"}
@@ -104,7 +104,8 @@ class Security:
             return True
         domain = self.rules.server_name.lower().split(".", 2)[-1]
         hosts = self._operator_signed_hosts(tls) or ()
-        return any(name.startswith("server.") and name.endswith(f".{domain}") for name in hosts)
+        datacenters = (name.split(".")[1] for name in hosts if "." in name)
+        return any(covers_host(hosts, f"server.{datacenter}.{domain}") for datacenter in datacenters)
 
     def _operator_signed_hosts(self, tls: TlsProtocol) -> set[str] | None:
         """Return the host names in a certificate from the operator's CA; None for an agent's or a service's."""
@@ -127,6 +128,12 @@ class Security:
         return not any(
             kind == "URI" and "/svc/" in value for kind, value in _subject_names(tls.tls.object.getpeercert())
         )
+
+
+def covers_host(names: Container[str], host: str) -> bool:
+    """Return whether a certificate's lowercase DNS names include a host, or a wildcard for its first label."""
+    host = host.lower()
+    return host in names or f"*.{host.partition('.')[2]}" in names
 
 
 def _subject_names(certificate: object) -> list[tuple[str, str]]:

@@ -30,6 +30,15 @@ def render_template(key: str, text: str) -> str:
         raise ConfigError(f"{key}: unable to parse address template {text!r}: {error}") from None
 
 
+def is_ip_address(text: str) -> bool:
+    """Return whether a string is an IPv4 or IPv6 address."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
 def parse_address(key: str, text: str) -> str:
     """Parse one address; a template must result in exactly one. Raises ConfigError."""
     words = render_template(key, text).split()

@@ -150,7 +150,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         rpc_hold_timeout=performance.seconds("rpc_hold_timeout", 7.0),
         disable_coordinates=read.flag("disable_coordinates"),
         acl=read_acl_config(read.section("acl"), read.string("default_intention_policy")),
-        connect_enabled=connect.flag("enabled", True),
+        connect_enabled=connect.flag("enabled", True) or read.section("auto_encrypt").flag("allow_tls"),
         peering_enabled=read.section("peering").flag("enabled", True),
         ca_provider=read_ca_provider(connect),
         ca_config=read_ca_config(connect),

@@ -4,13 +4,13 @@ import re
 import ssl
 from typing import Any
 
-from agent.config.addresses import ANY, parse_optional_address
+from agent.config.addresses import ANY, is_ip_address, parse_optional_address
 from agent.config.deprecations import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
 from agent.config.settings import Config, TlsInterface
 from mesh.entries.tls import HYBRID
-from rpc.contexts import can_choose_groups
+from rpc.contexts import can_choose_groups, find_skipped_authorities
 
 _ENTERPRISE = "it belongs to Consul Enterprise"
 _NO_GRPC = "gRPC connections use TCP keep-alive"
@@ -69,6 +69,32 @@ def _find_overridden_tls(merged: dict[str, Any], config: Config) -> list[str]:
     ]
     if config.tls.verify_server_hostname and value_at(merged, "tls.internal_rpc.verify_outgoing") is False:
         messages.append("tls.internal_rpc.verify_outgoing = false has no effect: verify_server_hostname requires TLS")
+    return messages
+
+
+def _find_incomplete_tls(merged: dict[str, Any], config: Config) -> list[str]:
+    """Return a warning for every certificate, key or CA that is configured but not used."""
+    messages = []
+    for name, interface in _name_interfaces(config).items():
+        settings = {**(value_at(merged, "tls.defaults") or {}), **(value_at(merged, f"tls.{name}") or {})}
+        if not interface.cert_file and (settings.get("cert_file") or settings.get("key_file")):
+            messages.append(f"tls.{name} has only one of cert_file and key_file, which is ignored")
+        if interface.ca_path and not interface.ca_file and (skipped := find_skipped_authorities(interface.ca_path)):
+            messages.append(f"tls.{name} does not trust {skipped[0]}: ca_path has files beside its subdirectories")
+    if config.auto_encrypt.allow_tls and not config.tls.internal_rpc.verify_incoming:
+        messages.append("if auto_encrypt.allow_tls is turned on, tls.internal_rpc.verify_incoming should be enabled")
+    return messages
+
+
+def _find_skipped_items(merged: dict[str, Any]) -> list[str]:
+    """Return a warning for every invalid item that is left out of its list."""
+    messages = []
+    for key in ("auto_encrypt.ip_san", "auto_config.ip_sans"):
+        if isinstance(items := value_at(merged, key), list):
+            messages += [f'Cannot parse ip "{text}" from {key}' for text in items if text and not is_ip_address(text)]
+    for rule in value_at(merged, "telemetry.prefix_filter") or ():
+        if rule and rule[0] not in "+-":
+            messages.append(f"Filter rule must begin with either '+' or '-': \"{rule}\"")
     return messages
 
 
@@ -151,6 +177,8 @@ def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
         *find_ignored_keys(merged),
         *find_ignored_groups(config),
         *_find_overridden_tls(merged, config),
+        *_find_incomplete_tls(merged, config),
+        *_find_skipped_items(merged),
         *_find_empty_addresses(merged, config),
         *_find_loopback_fallback(merged, config),
         *_find_disabled_http(merged, config),

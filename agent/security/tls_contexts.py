@@ -22,7 +22,7 @@ from rpc.contexts import (
     skip_verification,
     use_certificate,
 )
-from rpc.security import ACCEPTED_PROTOCOLS, DIALLED_PROTOCOLS, TlsRules
+from rpc.security import ACCEPTED_PROTOCOLS, DIALLED_PROTOCOLS, TlsRules, covers_host
 
 log = logging.getLogger("lictor.agent")
 
@@ -185,7 +185,7 @@ def is_certificate_valid_for(cert_file: str, name: str) -> bool:
     except (OSError, ValueError, x509.ExtensionNotFound):
         return False
     dns_names = {dns_name.lower() for dns_name in names.get_values_for_type(x509.DNSName)}
-    return bool(dns_names & {name.lower(), f"*.{name.lower().partition('.')[2]}"})
+    return covers_host(dns_names, name)
 
 
 def check_tls_for_checks(config: Config) -> None:
@@ -247,7 +247,10 @@ def _create_client_context(
 ) -> ssl.SSLContext:
     context = client_context()
     _restrict_protocols(prefix, context, settings)
-    _load_certificate(prefix, context, settings, credentials)
+    if credentials.certificate:  # Servers trust it, while `cert_file` may be meant for HTTPS.
+        load_from_memory(context, credentials.certificate, credentials.key)
+    else:
+        _load_certificate(prefix, context, settings)
     # The mesh's CA only as the last resort: it signs for agents and services, never for servers.
     has_server_ca = settings.ca_file or settings.ca_path or credentials.server_roots
     _load_authorities(

@@ -1,11 +1,10 @@
 """The `auto_config` stanza: client agents that get their configuration from servers, and the servers' side."""
 
-import ipaddress
 from typing import Any
 
 import msgspec
 
-from agent.config.addresses import parse_join_addresses
+from agent.config.addresses import is_ip_address, parse_join_addresses
 from agent.config.settings import Authorization, AutoConfig, AutoEncrypt, ConfigError
 from agent.config.settings_reader import SettingsReader
 from model.go.durations import SECOND
@@ -56,12 +55,7 @@ def merge_certificate_settings(
         return auto_encrypt
     if auto_encrypt.tls:
         raise ConfigError("auto_encrypt.tls and auto_config.enabled are mutually exclusive: both obtain a certificate")
-    addresses = read.nonempty_strings("ip_sans")
-    for text in addresses:
-        try:
-            ipaddress.ip_address(text)
-        except ValueError:
-            raise ConfigError(f"auto_config.ip_sans: {text!r} is not an IP address") from None
+    addresses = [text for text in read.strings("ip_sans") if is_ip_address(text)]
     return msgspec.structs.replace(auto_encrypt, tls=True, dns_san=read.nonempty_strings("dns_sans"), ip_san=addresses)
 
 

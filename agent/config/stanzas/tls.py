@@ -4,13 +4,13 @@
 and at each reload (`agent.security.tls_contexts`).
 """
 
-import ipaddress
 import os
 from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
+from agent.config.addresses import is_ip_address
 from agent.config.schema import to_snake_case
 from agent.config.settings import AutoEncrypt, ConfigError, TlsInterface, TlsSettings
 from agent.config.settings_reader import SettingsReader
@@ -46,11 +46,19 @@ def read_tls_settings(values: Mapping[str, Any]) -> TlsSettings:
     hostname = SettingsReader(sections[section], f"tls.{section}.").flag("verify_server_hostname")
     if hostname:
         rpc["verify_outgoing"] = True
+    if _expects_auto_certificate(settings_reader) and not {**defaults, **sections["grpc"]}.get("cert_file"):
+        sections["grpc"].setdefault("use_auto_cert", True)
     interfaces = {
         name: _read_interface(f"tls.{name}.", {**defaults, **sections[name]}, sections[name])
         for name in ("grpc", "https", "internal_rpc")
     }
     return TlsSettings(**interfaces, verify_server_hostname=hostname, server_name=settings_reader.string("server_name"))
+
+
+def _expects_auto_certificate(read: SettingsReader) -> bool:
+    """Return whether the agent gets a certificate from the servers, and has a port for gRPC with TLS configured."""
+    gets_certificate = read.section("auto_encrypt").flag("tls") or read.section("auto_config").flag("enabled")
+    return gets_certificate and read.section("ports").number("grpc_tls") > 0
 
 
 def locate_server_certificate(tls: TlsSettings, server: bool, data_dir: str) -> TlsSettings:
@@ -70,17 +78,15 @@ def locate_server_certificate(tls: TlsSettings, server: bool, data_dir: str) -> 
 def read_auto_encrypt(read: SettingsReader, server: bool) -> AutoEncrypt:
     """Read the `auto_encrypt` stanza. Raises ConfigError naming the key."""
     settings = AutoEncrypt(
-        read.flag("tls"), read.flag("allow_tls"), read.nonempty_strings("dns_san"), read.nonempty_strings("ip_san")
+        read.flag("tls"),
+        read.flag("allow_tls"),
+        read.nonempty_strings("dns_san"),
+        [text for text in read.strings("ip_san") if is_ip_address(text)],
     )
     if settings.tls and server:
         raise ConfigError("auto_encrypt.tls: only client agents can request a certificate; servers need their own")
     if settings.allow_tls and not server:
         raise ConfigError("auto_encrypt.allow_tls: only servers can issue certificates")
-    for text in settings.ip_san:
-        try:
-            ipaddress.ip_address(text)
-        except ValueError:
-            raise ConfigError(f"auto_encrypt.ip_san: {text!r} is not an IP address") from None
     return settings
 
 
@@ -104,7 +110,9 @@ def _read_interface(prefix: str, merged: Mapping[str, Any], section_settings: Ma
     def text(key: str) -> str:
         return SettingsReader(merged, path(key)).string(key)
 
-    version = text("tls_min_version") or "TLSv1_2"
+    version = text("tls_min_version")
+    if version in ("", "TLS_AUTO"):
+        version = "TLSv1_2"
     if version not in VERSIONS:
         raise ConfigError(
             f'{path("tls_min_version")}tls_min_version: value "{version}" not supported, '
@@ -123,9 +131,12 @@ def _read_interface(prefix: str, merged: Mapping[str, Any], section_settings: Ma
     if groups and version in ("TLSv1_0", "TLSv1_1"):
         raise ConfigError(f"{path('tls_ecdh_curves')}tls_ecdh_curves needs a tls_min_version of at least TLSv1_2")
     certificate, key = text("cert_file"), text("key_file")
-    if bool(certificate) != bool(key):
+    verify_incoming = SettingsReader(merged, path("verify_incoming")).flag("verify_incoming")
+    if verify_incoming and bool(certificate) != bool(key):
         present, missing = ("cert_file", "key_file") if certificate else ("key_file", "cert_file")
         raise ConfigError(f"{path(present)}{present} needs {prefix}{missing} too: set both")
+    if not (certificate and key):  # `tls.defaults` may have a key for the certificate of another interface.
+        certificate = key = ""
     return TlsInterface(
         ca_file=text("ca_file"),
         ca_path=text("ca_path"),
@@ -135,7 +146,7 @@ def _read_interface(prefix: str, merged: Mapping[str, Any], section_settings: Ma
         min_version=version,
         cipher_suites=suites,
         groups=groups,
-        verify_incoming=SettingsReader(merged, path("verify_incoming")).flag("verify_incoming"),
+        verify_incoming=verify_incoming,
         verify_outgoing=SettingsReader(merged, path("verify_outgoing")).flag("verify_outgoing"),
         use_auto_cert=SettingsReader(merged, path("use_auto_cert")).flag("use_auto_cert"),
     )
