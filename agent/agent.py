@@ -401,11 +401,13 @@ class Agent:
     def apply_limits(self, config: Config, https: ssl.SSLContext | None) -> None:
         """Apply limits and the HTTPS context to new connections."""
         limits = config.limits
-        self.security.handshake_timeout = limits.rpc_handshake_timeout
+        self.security.handshake_timeout = limits.rpc_handshake_timeout or math.inf
         if self.server_role is not None:
             self.server_role.apply_limits(config)
         max_request_size = max(config.txn_max_req_len, config.kv_max_value_size)
-        self.delegate.set_limits(max(0, limits.rpc_max_conns_per_client), limits.rpc_client_timeout, max_request_size)
+        self.delegate.set_limits(
+            max(0, limits.rpc_max_conns_per_client), limits.rpc_client_timeout or math.inf, max_request_size
+        )
         self.http.apply(limits, https)
         self.grpc.tls = grpc_context(config, self.tls_manager.credentials)
 

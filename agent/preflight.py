@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from agent.config.addresses import resolve_recursor
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import read_files
 from agent.config.settings import Config, ConfigError
@@ -34,6 +35,7 @@ def _find_start_errors(config: Config) -> Iterator[str]:
     issues_certificate = bool(config.tls.internal_rpc.ca_key_file)  # Its file does not exist before the first start.
     steps: list[Callable[[], Any]] = [
         lambda: check_start(config),
+        lambda: [resolve_recursor(text) for text in config.recursors],
         lambda: check_policies(config.acl),
         lambda: None if issues_certificate else check_tls_for_checks(config),
         lambda: issue_server_certificate(config, time.time()) if issues_certificate else rpc_rules(config),

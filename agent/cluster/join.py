@@ -22,6 +22,8 @@ from rpc.gateways import ANY_SERVER
 
 GATEWAY_PORT = 8443
 """The default port of a mesh gateway."""
+MIN_INTERVAL = 0.01
+"""Seconds between attempts at least, so that `retry_interval = "0s"` causes no busy loop."""
 log = logging.getLogger("lictor.agent")
 
 Join = Callable[[list[str]], Awaitable[int]]
@@ -72,7 +74,7 @@ async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = 
 
     `on_failure` is called with the reason for each failure, and finally with "".
     """
-    intervals, pauses = 0, retry_delays(plan.interval)
+    intervals, pauses = 0, retry_delays(max(plan.interval, MIN_INTERVAL))
     while plan.addresses:
         try:
             joined = await join(await _resolve_addresses(plan))
@@ -103,7 +105,7 @@ async def stay_joined(
 ) -> None:
     """Rejoin whenever the pool has no live server: all may have been replaced by new ones that know no agents."""
     while plan.addresses:
-        await asyncio.sleep(plan.interval)
+        await asyncio.sleep(max(plan.interval, MIN_INTERVAL))
         if not has_servers():
             log.info("no server is responding, joining again: cluster=%s", plan.pool)
             await join_pool(plan._replace(attempts=0), join, on_failure)

@@ -10,6 +10,7 @@ from agent.config import interfaces
 from agent.config.interfaces import InterfaceAddress
 from agent.config.settings import ConfigError
 from agent.config.template import is_template, render
+from model.go.errors import format_address
 from model.go.template import TemplateError
 
 ANY = ("0.0.0.0", "::")
@@ -84,8 +85,6 @@ def parse_join_addresses(key: str, texts: list[str]) -> list[str]:
             join_addresses.append(text.strip())
             continue
         words = [text] if not is_template(text) else render_template(key, text).split()
-        if not words:
-            raise ConfigError(f"{key}: no addresses found: {text!r} gives none")
         for word in words:
             problem = _check_join_address(word)
             if problem:
@@ -101,6 +100,26 @@ def _check_join_address(text: str) -> str:
     if not text.strip() or len(text) > 255 or any(character.isspace() for character in text.strip()):
         return "is neither an address nor a name"
     return ""
+
+
+def resolve_recursor(text: str) -> str:
+    """Return a DNS server as an IP address with an optional port. Blocks to look up a name. Raises ConfigError."""
+    host, port = text, "53"
+    if text.startswith("["):
+        host, _, port = text[1:].partition("]")
+        port = port.removeprefix(":") or "53"
+    elif text.count(":") == 1:
+        host, _, port = text.partition(":")
+    if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+        raise ConfigError(f"recursors: {text!r} has no valid port", exit_code=2)
+    if is_ip_address(host):
+        return host if text.endswith("]") else text
+    try:
+        results = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
+    except (OSError, ValueError):
+        raise ConfigError(f"recursors: {text!r} is neither an IP address nor a known host", exit_code=2) from None
+    *_, address = min(results, key=lambda result: result[0] != socket.AF_INET)
+    return format_address(str(address[0]), int(port))
 
 
 def find_advertise_address(bind: str) -> str:

@@ -27,7 +27,6 @@ from agent.config.stanzas.limits import read_unix_sockets
 from agent.config.stanzas.metrics_proxy import read_metrics_proxy
 from agent.config.stanzas.segments import read_segments
 from agent.config.stanzas.tls import locate_server_certificate, read_auto_encrypt, read_tls_settings
-from agent.config.template import is_template
 from agent.config.validation import check_config
 from model.feature_gates import FEATURES
 from model.go.durations import SECOND
@@ -50,12 +49,13 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
     tagged = sections.read_node_addresses(read, advertise)
     clients = parse_addresses("client_addr", read.string("client_addr"), ["127.0.0.1"])
     addresses = read.section("addresses")
-    sections.check_log_store(read.section("raft_logstore"))
+    if server:
+        sections.check_log_store(read.section("raft_logstore"))
     performance, limits, ui = read.section("performance"), read.section("limits"), read.section("ui_config")
     sections.check_keepalive(performance)
     sections.check_grpc_ports(read, tls, ports.https >= 0)
     connect = read.section("connect")
-    node_name = read.string("node_name") or socket.gethostname()
+    node_name = (read.string("node_name") or socket.gethostname()).strip()
     auto_config_settings = read_auto_config(read.section("auto_config"), server)
     config = Config(
         node_name=node_name,
@@ -87,16 +87,16 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         retry_interval=read.seconds("retry_interval", 30.0),
         retry_max=read.number("retry_max"),
         recursors=_parse_recursors(read.strings("recursors")),
-        node_meta={str(key): str(value) for key, value in read.mapping("node_meta").items()},
+        node_meta=read.string_map("node_meta"),
         locality=_read_locality(read.section("locality")),
         gossip=read_gossip_config(
             read, dev, server, tagged["wan"], read_segments(read, server, bind, advertise, ports)
         ),
-        protocol=read.number("protocol", 2),
+        protocol=max(0, read.number("protocol")) or 2,
         raft_protocol=read.number("raft_protocol", 3),
         ui=ui.flag("enabled", dev or bool(ui.string("dir"))),
-        ui_path=_validate_ui_path(ui.string("content_path", "/ui/")),
-        ui_settings=sections.read_ui_settings(ui, ""),
+        ui_path=_validate_ui_path(ui.string("content_path") or "/ui/"),
+        ui_settings=sections.read_ui_settings(ui, dev),
         metrics_proxy=read_metrics_proxy(ui),
         log_level=read.string("log_level", "DEBUG" if dev else "INFO").upper(),
         log_json=read.flag("log_json"),
@@ -121,7 +121,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         central_config=read.flag("enable_central_service_config", True),
         cache_limit=sections.read_cache_limit(read.section("cache")),
         use_streaming_backend=read.flag("use_streaming_backend", True),
-        discovery_max_stale=sections.read_discovery_max_stale(read),
+        discovery_max_stale=max(0.0, read.seconds("discovery_max_stale")),
         host_node_id=not read.flag("disable_host_node_id", True),
         skip_leave_on_interrupt=read.flag("skip_leave_on_interrupt", server),
         enable_script_checks=read.flag("enable_script_checks"),
@@ -180,7 +180,7 @@ def _parse_recursors(texts: list[str]) -> list[str]:
     """Return the DNS servers with resolved templates, without duplicates."""
     servers: list[str] = []
     for text in texts:
-        words = render_template("recursors", text).split() if is_template(text) else [text]
+        words = render_template("recursors", text).split()
         if any(word in (*ANY, "[::]") for word in words):
             raise ConfigError("DNS recursor address cannot be 0.0.0.0, :: or [::]")
         servers.extend(words)
@@ -238,13 +238,6 @@ def _read_ports(read: SettingsReader, dev: bool, server: bool, has_certificate: 
     for name, port in ports.items():
         if port > 65535:
             raise ConfigError(f"ports.{name}: invalid port {port}")
-    used: dict[int, str] = {}
-    for name in (*listeners, "metrics"):
-        port = ports[name]
-        if port > 0:
-            if port in used and name not in ("dns",):
-                raise ConfigError(f"ports.{name}: port {port} is already used by ports.{used[port]}")
-            used[port] = name
     return Ports(**ports)
 
 
@@ -303,7 +296,7 @@ def _read_dns(read: SettingsReader) -> DnsConfig:
 
 
 def _read_http(read: SettingsReader) -> HttpConfig:
-    networks = read.strings("allow_write_http_from")
+    networks = [text.strip() for text in read.strings("allow_write_http_from")]
     for network in networks:
         try:
             ipaddress.ip_network(network, strict=False)
@@ -311,7 +304,7 @@ def _read_http(read: SettingsReader) -> HttpConfig:
             raise ConfigError(f"http_config.allow_write_http_from: invalid CIDR address: {network}") from None
     return HttpConfig(
         block_endpoints=read.strings("block_endpoints"),
-        response_headers={str(k): str(v) for k, v in read.mapping("response_headers").items()},
+        response_headers=read.string_map("response_headers"),
         allow_write_http_from=networks,
         max_header_bytes=read.number("max_header_bytes"),
         use_cache=read.flag("use_cache", True),
@@ -337,7 +330,7 @@ def _validate(config: Config) -> None:
         raise ConfigError("'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive")
     if config.server and config.read_replica and (config.bootstrap or config.bootstrap_expect == 1):
         raise ConfigError("'read_replica = true' cannot start a cluster, as it does not vote: join it to one")
-    if not config.node_name.strip():
+    if not config.node_name:
         raise ConfigError("node_name cannot be empty")
     if not 1 <= config.raft_multiplier <= 10:
         raise ConfigError(f"performance.raft_multiplier cannot be {config.raft_multiplier}. Must be between 1 and 10")

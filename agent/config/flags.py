@@ -18,7 +18,7 @@ def parse_flags(argv: list[str]) -> tuple[dict[str, Any], list[tuple[str, str]],
     dev = False
     config_format = ""
     arguments = list(argv)
-    while arguments:
+    while arguments and arguments != ["--"]:
         word = arguments.pop(0)
         if not word.startswith("-") or word in ("-", "--"):
             raise ConfigError(f"Unexpected argument {word!r}: all options are flags")

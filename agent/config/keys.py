@@ -46,7 +46,8 @@ SUPPORTED = frozenset(
 KNOWN = SUPPORTED | frozenset(
     (
         *("acl_enable_token_replication", "cloud"),
-        *("experiments", "license_path"),
+        *("experiments", "license_path", "license_poll_base_time", "license_poll_max_time"),
+        *("license_update_base_time", "license_update_max_time"),
         *("partition", "raft_boltdb", "raft_logstore", "reporting", "xds"),
     )
 )

@@ -2,6 +2,9 @@
 
 from typing import Any
 
+import msgspec
+
+from agent.config.addresses import resolve_recursor
 from agent.config.build import build_config
 from agent.config.definitions.files import find_on_demand, to_api_format
 from agent.config.flags import parse_flags
@@ -21,10 +24,12 @@ def load_config(argv: list[str], auto_config_settings: dict[str, Any] | None = N
     """
     flags, sources, dev, config_format = parse_flags(argv)
     read = read_sources(sources, config_format)
-    config, warnings = _build_config(
-        merge_sources([("auto_config", auto_config_settings or {}), *read.parsed, ("flags", flags)]), dev
-    )
+    lists = {key: value for key, value in flags.items() if isinstance(value, list)}  # `-recursor` is asked first.
+    values = {key: value for key, value in flags.items() if key not in lists}
+    ordered = [("flags", lists), ("auto_config", auto_config_settings or {}), *read.parsed, ("flags", values)]
+    config, warnings = _build_config(merge_sources(ordered), dev)
     check_start(config)
+    config = msgspec.structs.replace(config, recursors=[resolve_recursor(text) for text in config.recursors])
     return config, [*read.warnings, *warnings]
 
 

@@ -121,10 +121,10 @@ _ACL_TOKENS = (
 _JWT = (
     *("bound_audiences", "bound_issuer", "claim_assertions", "clock_skew_leeway", "expiration_leeway"),
     *("jwks_ca_cert", "jwks_url", "jwt_supported_algs", "jwt_validation_pub_keys", "not_before_leeway"),
-    *("oidc_discovery_ca_cert", "oidc_discovery_url"),
+    *("oidc_discovery_ca_cert", "oidc_discovery_url", "allow_reuse"),
 )
 _AUDIT_SINK = (
-    *("type", "format", "path", "delivery_guarantee", "mode"),
+    *("type", "format", "path", "delivery_guarantee", "mode", "name"),
     *("rotate_bytes", "rotate_duration", "rotate_max_files"),
 )
 _NESTED_STANZAS: dict[str, KeyContent] = {
@@ -171,6 +171,7 @@ _NESTED_STANZAS: dict[str, KeyContent] = {
     "raft_logstore": {
         "backend": LEAF,
         "boltdb": {"no_freelist_sync": LEAF},
+        "disable_log_cache": LEAF,
         "verification": dict.fromkeys(("enabled", "interval"), LEAF),
         "wal": {"segment_size_mb": LEAF},
     },

@@ -222,7 +222,7 @@ class AutoConfig(msgspec.Struct, frozen=True):
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The connections per client (0: unlimited), and timeouts for opening them."""
+    """The connections per client, and timeouts of handshakes and calls; 0 means no limit."""
 
     http_max_conns_per_client: int = 200
     https_handshake_timeout: float = 5.0

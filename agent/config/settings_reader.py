@@ -106,13 +106,13 @@ class SettingsReader:
             raise ConfigError(f"{self._path}{key}: invalid duration: {value}: {problem}") from None
 
     def strings(self, key: str) -> list[str]:
-        """Return a list of strings."""
+        """Return a list of strings; null stands for an empty string."""
         value = self._get(key)
         if value is None:
             return []
-        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+        if not isinstance(value, list) or not all(isinstance(item, str | None) for item in value):
             raise self._type_error(key, "a list of strings")
-        return list(value)
+        return [item or "" for item in value]
 
     def nonempty_strings(self, key: str) -> list[str]:
         """Return a list of strings without empty ones."""
@@ -132,6 +132,10 @@ class SettingsReader:
             return to_stanza(value)
         except ConfigError:
             raise self._type_error(key, "a map") from None
+
+    def string_map(self, key: str) -> dict[str, str]:
+        """Return a map of strings; null stands for an empty string."""
+        return {str(name): "" if value is None else str(value) for name, value in self.mapping(key).items()}
 
     def stanzas(self, key: str) -> list[dict[str, Any]]:
         """Return a list of maps."""

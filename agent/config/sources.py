@@ -2,6 +2,7 @@
 
 import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from model.parsers.hcl import parse_hcl
 MAX_FILES = 10_000
 """The maximum number of files in a configuration directory."""
 _EXTENSIONS = (".json", ".hcl")
+_HCL_FLAG = "flag -hcl"
 _LIST_KEYS = ("services", "checks", "watches", "segments", "config_entries")
 
 
@@ -32,23 +34,31 @@ def read_sources(sources: list[tuple[str, str]], config_format: str) -> ParsedSo
     result = ParsedSources([], [])
     for kind, value in sources:
         if kind == "hcl":
-            result.parsed.append(("flag -hcl", _parse_text("flag -hcl", value, "hcl")))
+            result.parsed.append((_HCL_FLAG, _parse_text(_HCL_FLAG, value, "hcl")))
             continue
         path = Path(value)
         if not path.exists():
             raise ConfigError(f"config: ReadPath failed on {value}: open {value}: no such file or directory")
         if path.is_dir():
             for child in _list_files(path):
-                if config_format or child.suffix in _EXTENSIONS:
-                    result.parsed.append((str(child), _read_file(child, config_format)))
+                if not child.exists():
+                    result.warnings.append(f"skipping file {child}, it is a link to a missing file")
+                elif child_format := config_format or _find_format(child):
+                    result.parsed.append((str(child), _read_file(child, child_format)))
                 else:
                     reason = "extension must be .hcl or .json, or config format must be set"
                     result.warnings.append(f"skipping file {child}, {reason}")
-        elif config_format or path.suffix in _EXTENSIONS:
-            result.parsed.append((value, _read_file(path, config_format)))
+        elif file_format := config_format or _find_format(path):
+            result.parsed.append((value, _read_file(path, file_format)))
         else:
             raise ConfigError(f"config: file {value} has unsupported extension: use .json or .hcl, or -config-format")
     return result
+
+
+def _find_format(path: Path) -> str:
+    """Return "json", "hcl" or "". A link without an extension has that of its target."""
+    extension = path.suffix or path.resolve().suffix
+    return extension[1:] if extension in _EXTENSIONS else ""
 
 
 def _read_file(path: Path, config_format: str) -> dict[str, Any]:
@@ -64,7 +74,7 @@ def _read_file(path: Path, config_format: str) -> dict[str, Any]:
         raise ConfigError(f"config: file {path} is not UTF-8 text: byte {error.start} is not valid") from None
     if (position := text.find("\0")) >= 0:
         raise ConfigError(f"config: file {path} is not text: byte {position} is zero")
-    return _parse_text(str(path), text, config_format or path.suffix[1:])
+    return _parse_text(str(path), text, config_format)
 
 
 def _read_bounded(path: Path) -> bytes:
@@ -84,12 +94,12 @@ def _parse_text(name: str, text: str, kind: str) -> dict[str, Any]:
 
 
 def _list_files(directory: Path) -> list[Path]:
-    """Return the files of a directory by name, without subdirectories."""
+    """Return the files and broken links of a directory by name, without subdirectories."""
     try:
         children = sorted(directory.iterdir())
     except OSError as error:
         raise ConfigError(f"config: ReadDir failed on {directory}: {go_text(error)}") from None
-    files = [child for child in children if child.is_file()]
+    files = [child for child in children if child.is_file() or not child.exists()]
     if len(files) > MAX_FILES:
         raise ConfigError(f"config: directory {directory} has {len(files)} files; the limit is {MAX_FILES}")
     return files
@@ -106,6 +116,7 @@ def merge_sources(sources: list[tuple[str, dict[str, Any]]]) -> MergedSettings:
     """Merge sources: later values win, lists are concatenated, maps are merged. Raises ConfigError."""
     merged: dict[str, Any] = {}
     implied_defaults: dict[str, Any] = {}
+    fragments: dict[str, Any] = {}
     warnings: set[str] = set()
     for name, source in sources:
         problems = find_unknown_keys(source)
@@ -122,7 +133,21 @@ def merge_sources(sources: list[tuple[str, dict[str, Any]]]) -> MergedSettings:
             raise ConfigError(f"failed to parse {name}: {error}") from None
         implied_defaults.update(find_implied(normalized))
         warnings.update(deprecation_warnings)
+        if name == _HCL_FLAG:
+            fragments = merge_values(fragments, settings)
+    for key in _find_overridden(fragments, merged):
+        warnings.add(f"{key} of -hcl is overridden by a later file or by a flag; in Consul, -hcl takes precedence")
     return MergedSettings(merge_values(implied_defaults, merged), sorted(warnings))
+
+
+def _find_overridden(settings: dict[str, Any], merged: dict[str, Any], path: str = "") -> Iterator[str]:
+    """Yield the dotted names of the single values that differ in the merged settings."""
+    for key, value in settings.items():
+        result = merged.get(key, value)
+        if isinstance(value, dict) and isinstance(result, dict):
+            yield from _find_overridden(value, result, f"{path}{key}.")
+        elif not isinstance(result, list) and result != value:
+            yield path + key
 
 
 def _merge_key(merged: dict[str, Any], key: str, value: Any) -> None:

@@ -3,13 +3,14 @@
 `check_config` is used by `lictor validate`; `check_start` contains the additional checks at an agent's start.
 """
 
-import ipaddress
+import itertools
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgspec
 
+from agent.config.addresses import ANY, is_ip_address
 from agent.config.definitions import files
 from agent.config.definitions.checks import validate_definition
 from agent.config.definitions.files import StandaloneCheck
@@ -46,12 +47,35 @@ def check_config(config: Config) -> None:
         if port < 0 or (port == 0 and not (config.dev and config.ports.server == 0)):
             cure = "other agents need it" if port else "0 picks a free port only with -dev and ports.server = 0"
             raise ConfigError(f"ports.{name} must be a valid port from 1 to 65535, not {port}: {cure}")
+    _check_port_conflicts(config)
     for number, raw in enumerate(config.services):
         check_service(f"services[{number}]", raw)
     for number, raw in enumerate(config.checks):
         _check_check_definition(f"checks[{number}]", raw)
     for number, raw in enumerate(config.config_entries):
         _check_entry(f"config_entries.bootstrap[{number}]", raw)
+
+
+def _check_port_conflicts(config: Config) -> None:
+    """Raise ConfigError if two listeners have the same port at the same address."""
+    bind, gossip = config.bind_addr, config.gossip
+    listeners = {
+        "dns": config.dns_addrs,
+        "http": config.http_addrs,
+        "https": config.https_addrs,
+        "server": [bind] if config.server else [],
+        "serf_lan": [gossip.lan.bind or bind],
+        "serf_wan": [gossip.wan.bind or bind] if config.server else [],
+        "grpc": config.grpc_addrs,
+        "grpc_tls": config.grpc_tls_addrs,
+        "metrics": [bind],
+    }
+    sockets = [(name, host) for name, hosts in listeners.items() for host in hosts if is_ip_address(host)]
+    for (first, first_host), (second, second_host) in itertools.combinations(sockets, 2):
+        port = getattr(config.ports, first)
+        shares_address = first_host == second_host or first_host in ANY or second_host in ANY
+        if first != second and shares_address and 0 < port == getattr(config.ports, second):
+            raise ConfigError(f"ports.{second}: port {port} is already used by ports.{first}")
 
 
 _MISMATCH = re.compile(r"json: cannot unmarshal (\w+).* into Go struct field \.?\w+\.(\S+) of type (\S+)")
@@ -150,21 +174,3 @@ def check_start(config: Config) -> None:
         raise ConfigError(f'node_id: "{config.node_id}" is not a UUID')
     if config.protocol not in _PROTOCOLS:
         raise ConfigError(f"protocol: version {config.protocol} is not supported: it must be 2 or 3")
-    for recursor in config.recursors:
-        _check_recursor(recursor)
-
-
-def _check_recursor(text: str) -> None:
-    host, port = text, "53"
-    if text.startswith("["):
-        host, _, port = text[1:].partition("]")
-        port = port.removeprefix(":") or "53"
-    elif text.count(":") == 1:
-        host, _, port = text.partition(":")
-    try:
-        ipaddress.ip_address(host)
-        is_valid = port.isascii() and port.isdigit() and 0 < int(port) < 65536
-    except ValueError:
-        is_valid = False
-    if not is_valid:
-        raise ConfigError(f"recursors: {text!r} is not an IP address with or without a port", exit_code=2)

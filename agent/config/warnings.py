@@ -24,6 +24,7 @@ IGNORED_KEYS: dict[str, str] = {
     "acl.role_ttl": _SINGLE_TOKEN_TTL,
     "acl.tokens.managed_service_provider": _ENTERPRISE,
     "audit.rpc_enabled": "the audit log records requests of the HTTP API only",
+    "auto_config.authorization.static.allow_reuse": "an intro token can always be used again, as in Consul",
     "telemetry.certificate": "metrics report when certificates expire; set thresholds in your alerts",
     "telemetry.enable_host_metrics": "use a host exporter instead",
     **{f"telemetry.{name}": "lictor sends no metrics to Circonus" for name in CIRCONUS},

@@ -4,12 +4,13 @@ import ipaddress
 from pathlib import Path
 from typing import Any
 
-from agent.config.addresses import parse_address, parse_join_addresses
+from agent.config.addresses import parse_join_addresses, parse_optional_address
 from agent.config.compat import locate_data_dir
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader
 from agent.config.stanzas.segments import read_own_segment
+from gossip import keyring_file
 from gossip.core import LAN, LOCAL, WAN, Timing
 from gossip.keyring import KEY_SIZES, KeyringError
 from gossip.options import Network, PoolOptions, SegmentOptions
@@ -99,9 +100,19 @@ def find_gossip_warnings(gossip: GossipConfig, server: bool) -> list[str]:
         return [f"this agent has a gossip key, which gossip = false does not need: {advice}"] * gossip.is_encrypted
     warnings = []
     for name, options, is_used in (("LAN", gossip.lan, True), ("WAN", gossip.wan, server)):
-        if is_used and options.key and options.keyring_file is not None and options.keyring_file.exists():
+        if is_used and _is_key_ignored(options):
             warnings.append(f"WARNING: {name} keyring exists but -encrypt given, using keyring")
     return warnings
+
+
+def _is_key_ignored(options: PoolOptions) -> bool:
+    """Return whether a keyring on disk lacks the configured key."""
+    if not options.key or options.keyring_file is None:
+        return False
+    try:
+        return options.key not in keyring_file.load(options.keyring_file)
+    except (KeyringError, OSError):
+        return False  # There is none yet, or the start reports its error.
 
 
 def _parse_key(text: str) -> bytes:
@@ -117,15 +128,14 @@ def _parse_key(text: str) -> bytes:
 
 
 def _read_address(read: SettingsReader, key: str) -> str:
-    text = read.string(key)
-    return parse_address(key, text) if text else ""
+    return parse_optional_address(key, read.string(key))
 
 
 def _read_networks(read: SettingsReader, key: str) -> tuple[Network, ...]:
     networks = []
     for text in read.strings(key):
         try:
-            networks.append(ipaddress.ip_network(text, strict=False))
+            networks.append(ipaddress.ip_network(text.strip(), strict=False))
         except ValueError:
             raise ConfigError(f"{key}: invalid cidr: {text}") from None
     return tuple(networks)

@@ -11,21 +11,13 @@ from agent.config.settings_reader import SettingsReader
 def read_limits(read: SettingsReader) -> Limits:
     """Read the limits of connections and handshakes. Raises ConfigError naming the key."""
     default = Limits()
-    configured = Limits(
+    return Limits(
         http_max_conns_per_client=read.number("http_max_conns_per_client", default.http_max_conns_per_client),
-        https_handshake_timeout=read.seconds("https_handshake_timeout", default.https_handshake_timeout),
-        rpc_client_timeout=read.seconds("rpc_client_timeout", default.rpc_client_timeout),
-        rpc_handshake_timeout=read.seconds("rpc_handshake_timeout", default.rpc_handshake_timeout),
+        https_handshake_timeout=max(0.0, read.seconds("https_handshake_timeout")) or default.https_handshake_timeout,
+        rpc_client_timeout=max(0.0, read.seconds("rpc_client_timeout", default.rpc_client_timeout)),
+        rpc_handshake_timeout=max(0.0, read.seconds("rpc_handshake_timeout", default.rpc_handshake_timeout)),
         rpc_max_conns_per_client=read.number("rpc_max_conns_per_client", default.rpc_max_conns_per_client),
     )
-    for name in Limits.__struct_fields__:
-        value = getattr(configured, name)
-        if value < 0 and not name.endswith("_max_conns_per_client"):  # Negative values disable these limits.
-            raise ConfigError(f"limits.{name} cannot be negative: {value:g}")
-    for name in ("https_handshake_timeout", "rpc_client_timeout", "rpc_handshake_timeout"):
-        if getattr(configured, name) == 0:
-            raise ConfigError(f"limits.{name} cannot be 0: it must be a finite timeout")
-    return configured
 
 
 def read_unix_sockets(read: SettingsReader) -> UnixSockets:

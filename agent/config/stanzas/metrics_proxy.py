@@ -24,7 +24,8 @@ def read_metrics_proxy(ui: SettingsReader) -> MetricsProxy:
         allowed = _PROMETHEUS_PATHS
     headers = []
     for stanza in read.stanzas("add_headers"):
-        name, value = stanza.get("name"), stanza.get("value", "")
+        header = {key.lower(): value for key, value in stanza.items()}
+        name, value = header.get("name"), header.get("value", "")
         if not isinstance(name, str) or not _HEADER.fullmatch(name) or not isinstance(value, str):
             raise ConfigError("ui_config.metrics_proxy.add_headers: each needs a valid header name")
         if any(ord(character) < 32 for character in value):

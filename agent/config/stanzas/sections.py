@@ -35,14 +35,14 @@ REQUEST_LIMIT_MODES = ("disabled", "permissive", "enforcing")
 def read_log_file(read: SettingsReader) -> LogFile:
     """Read the settings of log files. Raises ConfigError."""
     facility = (read.string("syslog_facility") or "LOCAL0").upper()
-    if facility not in FACILITIES:
+    if facility not in FACILITIES and read.flag("enable_syslog"):
         raise ConfigError(f"syslog_facility: invalid value {facility!r}: it must be one of {', '.join(FACILITIES)}")
     seconds = read.seconds("log_rotate_duration", 24 * 3600.0)
     return LogFile(
         path=read.string("log_file"),
-        rotate_bytes=read.bounded_number("log_rotate_bytes", 0, 0),
+        rotate_bytes=max(0, read.number("log_rotate_bytes")),
         rotate_seconds=seconds if seconds > 0 else 24 * 3600.0,
-        max_files=read.bounded_number("log_rotate_max_files", -1, 0),
+        max_files=max(-1, read.number("log_rotate_max_files")),
         syslog_facility=facility if read.flag("enable_syslog") else "",
     )
 
@@ -106,22 +106,14 @@ def read_raft_limits(read: SettingsReader) -> RaftLimits:
 
 def read_telemetry(read: SettingsReader) -> Telemetry:
     """Read the settings of metrics. Raises ConfigError."""
-    allowed: list[str] = []
-    blocked: list[str] = []
-    for rule in read.nonempty_strings("prefix_filter"):
-        if rule[:1] not in ("+", "-") or len(rule) < 2:
-            raise ConfigError(f"telemetry.prefix_filter: rule {rule!r} must begin with '+' or '-' and name a prefix")
-        (allowed if rule[0] == "+" else blocked).append(rule[1:])
-    retention = read.seconds("prometheus_retention_time")
-    if retention < 0:
-        raise ConfigError("telemetry.prometheus_retention_time cannot be negative")
+    rules = read.nonempty_strings("prefix_filter")
     return Telemetry(
         metrics_prefix=read.string("metrics_prefix", "consul"),
         disable_hostname=read.flag("disable_hostname"),
         filter_default=read.flag("filter_default", True),
-        allowed=tuple(allowed),
-        blocked=tuple(blocked),
-        prometheus_retention=retention,
+        allowed=tuple(rule[1:] for rule in rules if rule[0] == "+"),
+        blocked=tuple(rule[1:] for rule in rules if rule[0] == "-"),
+        prometheus_retention=max(0.0, read.seconds("prometheus_retention_time")),
         statsd_address=_read_host_port(read, "statsd_address"),
         statsite_address=_read_host_port(read, "statsite_address"),
         dogstatsd_address=_read_host_port(read, "dogstatsd_addr", may_be_socket=True),
@@ -141,10 +133,10 @@ def _read_host_port(read: SettingsReader, key: str, may_be_socket: bool = False)
     return text
 
 
-def read_ui_settings(read: SettingsReader, default_directory: str) -> UiConfig:
+def read_ui_settings(read: SettingsReader, dev: bool) -> UiConfig:
     """Read the settings of the UI. Raises ConfigError."""
-    directory = read.string("dir", default_directory)
-    if directory and read.flag("enabled"):
+    directory = read.string("dir")
+    if directory and read.flag("enabled") and not dev:
         raise ConfigError(
             "Both the ui_config.enabled and ui_config.dir (or -ui and -ui-dir) were specified, please provide only one"
         )
@@ -156,7 +148,7 @@ def read_ui_settings(read: SettingsReader, default_directory: str) -> UiConfig:
     options = read.string("metrics_provider_options_json")
     if options:
         _check_json_object("ui_config.metrics_provider_options_json", options)
-    templates = {str(name): str(url) for name, url in read.mapping("dashboard_url_templates").items()}
+    templates = read.string_map("dashboard_url_templates")
     for name, url in templates.items():
         if not re.fullmatch(r"[A-Za-z0-9_-]+", name):
             raise ConfigError(f"ui_config.dashboard_url_templates: {name!r} may contain only letters, digits, - and _")
@@ -184,7 +176,7 @@ def _check_json_object(key: str, text: str) -> None:
 def read_rpc_limit(read: SettingsReader) -> RateLimit:
     """Read the rate limit of a client's calls. Raises ConfigError."""
     rate = read.fraction("rpc_rate", -1.0)
-    burst = read.bounded_number("rpc_max_burst", 0, 1000)
+    burst = max(0, read.number("rpc_max_burst")) or 1000
     return RateLimit(rate=rate if rate > 0 else 0.0, burst=burst)
 
 
@@ -215,7 +207,7 @@ def check_grpc_ports(read: SettingsReader, tls: TlsSettings, https: bool) -> Non
     """
     ports, grpc_tls = read.section("ports"), read.section("tls").section("grpc")
     expects_tls = grpc_tls.string("cert_file") or grpc_tls.string("key_file") or (tls.grpc.cert_file and https)
-    if expects_tls and ports.number("grpc") > 0 and ports.number("grpc_tls") <= 0:
+    if expects_tls and ports.number("grpc") > 0 and not ports.has("grpc_tls"):
         raise ConfigError(
             "ports.grpc no longer speaks TLS, and there is a certificate for gRPC: set ports.grpc_tls to the port that "
             "speaks TLS, and leave ports.grpc out unless you also want a plaintext port"
@@ -232,10 +224,10 @@ def check_keepalive(read: SettingsReader) -> None:
 def read_cache_limit(read: SettingsReader) -> RateLimit:
     """Read the limit for refreshing a cache entry. Raises ConfigError."""
     rate = read.fraction("entry_fetch_rate", 0.0)
-    if read.has("entry_fetch_rate") and rate <= 0:
+    if read.has("entry_fetch_rate") and rate == 0:
         raise ConfigError(f"cache.entry_fetch_rate must be strictly positive, was: {rate:g}")
     burst = read.bounded_number("entry_fetch_max_burst", 1, 2)
-    return RateLimit(rate, burst)
+    return RateLimit(max(0.0, rate), burst)
 
 
 def read_watches(read: SettingsReader) -> list[dict[str, Any]]:
@@ -271,13 +263,5 @@ def read_node_addresses(read: SettingsReader, lan: str) -> dict[str, str]:
     advertised = {"lan": lan, "wan": wan}
     for scope in ("lan", "wan"):
         advertised[f"{scope}_{'ipv6' if ':' in advertised[scope] else 'ipv4'}"] = advertised[scope]
-    configured = {str(name): str(value) for name, value in read.mapping("tagged_addresses").items()}
+    configured = read.string_map("tagged_addresses")
     return {**configured, **advertised, **by_family}
-
-
-def read_discovery_max_stale(read: SettingsReader) -> float:
-    """Read the maximum staleness of discovery results in seconds. Raises ConfigError."""
-    seconds = read.seconds("discovery_max_stale")
-    if seconds < 0:
-        raise ConfigError("discovery_max_stale cannot be negative")
-    return seconds
