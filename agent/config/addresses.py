@@ -122,11 +122,12 @@ def resolve_recursor(text: str) -> str:
     return format_address(str(address[0]), int(port))
 
 
-def find_advertise_address(bind: str) -> str:
+def find_advertise_address(bind: str, fallback: str = "") -> str:
     """Return the address to advertise when `bind` is 0.0.0.0 or ::. Raises ConfigError.
 
     That is the only private IPv4 address or the only public IPv6 address, as in Consul. Without one, it is the source
     address of outgoing connections; without a default route, the only address of the other kind, or else the loopback.
+    A `fallback` replaces these guesses, and the error for several addresses.
     """
     version = 6 if bind == "::" else 4
     addresses = [address for address in _host_addresses() if address.ip.version == version]
@@ -135,6 +136,8 @@ def find_advertise_address(bind: str) -> str:
     preferred, other = ("private", private), ("public", public)
     if version == 6:
         preferred, other = other, preferred
+    if fallback and len(preferred[1]) != 1:
+        return fallback
     if only := _only_address(version, *preferred):
         return only
     source = find_source_address(version)

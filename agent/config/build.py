@@ -168,12 +168,12 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
 
 def _find_advertise_address(read: SettingsReader, bind: str) -> str:
     """Return the address at which other agents in the datacenter reach this one."""
-    for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6"):
-        if address := parse_optional_address(key, read.string(key)):
-            if address in ANY:
-                raise ConfigError(f"{key} cannot be 0.0.0.0, :: or [::]")
-            return address
-    return find_advertise_address(bind) if bind in ANY else bind
+    keys = ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
+    configured, ipv4, ipv6 = (parse_optional_address(key, read.string(key)) for key in keys)
+    address = configured or (find_advertise_address(bind, ipv4 or ipv6) if bind in ANY else bind)
+    if address in ANY:
+        raise ConfigError("advertise_addr cannot be 0.0.0.0, :: or [::]")
+    return address
 
 
 def _parse_recursors(texts: list[str]) -> list[str]:

@@ -33,7 +33,9 @@ def render(text: str, interfaces: Sequence[InterfaceAddress]) -> str:
     if len(text) > MAX_TEMPLATE:
         raise TemplateError(f"the template has {len(text)} characters; the limit is {MAX_TEMPLATE}")
     functions = {name: partial(_call_function, name, interfaces) for name in FUNCTIONS}
-    return render_template(text, list(interfaces), Dialect(functions, _format_result, has_blocks=False))
+    return render_template(
+        text, list(interfaces), Dialect({**functions, "printf": _printf}, _format_result, has_blocks=False)
+    )
 
 
 def _format_result(value: Any) -> str:
@@ -69,12 +71,12 @@ def _describe(value: Any) -> str:
     return "a list of addresses" if isinstance(value, list) else repr(value)
 
 
-def _private_addresses(interfaces: Sequence[InterfaceAddress]) -> Addresses:
-    return sort_addresses("type,size", [address for address in interfaces if address.is_private])
+def _private_addresses(interfaces: Sequence[InterfaceAddress], order: str = "default,type,size") -> Addresses:
+    return sort_addresses(order, [address for address in interfaces if address.is_private])
 
 
-def _public_addresses(interfaces: Sequence[InterfaceAddress]) -> Addresses:
-    return sort_addresses("type,size", [address for address in interfaces if address.is_public])
+def _public_addresses(interfaces: Sequence[InterfaceAddress], order: str = "default,type,size") -> Addresses:
+    return sort_addresses(order, [address for address in interfaces if address.is_public])
 
 
 def _format_first(matches: Addresses) -> str:
@@ -86,9 +88,26 @@ def _format_all(matches: Addresses) -> str:
 
 
 def _interface_addresses(name: str, interfaces: Sequence[InterfaceAddress]) -> Addresses:
-    return sort_addresses(
-        "type,size", [address for address in interfaces if address.name == name and "forwardable" in address.flags]
-    )
+    """Return the addresses of the interface with this name, or else of those that match it as a regular expression."""
+    exact = [address for address in interfaces if address.name == name]
+    return sort_addresses("type,size", exact or _include("name", name, list(interfaces)))
+
+
+def _interface_ip(name: str, interfaces: Sequence[InterfaceAddress]) -> str:
+    return _format_first(_include("flags", "forwardable", _interface_addresses(name, interfaces)))
+
+
+def _interface_ips(name: str, interfaces: Sequence[InterfaceAddress]) -> str:
+    addresses = _interface_addresses(name, interfaces)
+    return _format_all(_include("flags", "forwardable", addresses) or addresses)
+
+
+def _printf(*arguments: Any) -> str:
+    text, *values = map(_format_result, arguments or ("",))
+    parts = re.split("%[sdv]", text)
+    if len(parts) != len(values) + 1 or "%" in "".join(parts):
+        raise TemplateError("printf: the format needs one %s, %d or %v for each value, and can have no other verbs")
+    return "".join(part + value for part, value in zip(parts, [*values, ""], strict=True))
 
 
 _SORT_KEYS: dict[str, Callable[[InterfaceAddress], Any]] = {
@@ -106,7 +125,7 @@ def sort_addresses(criteria: str, unsorted: Addresses) -> Addresses:
     """Sort a list by criteria such as "default,-type,address"; the first takes precedence."""
     result = list(unsorted)
     for criterion in reversed(criteria.split(",")):
-        criterion = criterion.strip()
+        criterion = criterion.strip().lower()
         name = criterion.removeprefix("+").removeprefix("-")
         if name not in _SORT_KEYS:
             raise TemplateError(f'sort: unsupported sort type "{criterion}"')
@@ -125,7 +144,7 @@ def _create_selector(kind: str, text: str) -> Callable[[InterfaceAddress], bool]
             raise TemplateError(f'include "{kind}": {error}') from None
         if kind == "name":
             return lambda address: pattern.matches(address.name)
-        return lambda address: pattern.matches(str(address.ip))
+        return lambda address: pattern.matches(str(address.ip)) or pattern.matches(str(address.at))
     if kind in ("flag", "flags"):
         required_flags = {word.lower() for word in words}
         if unsupported := sorted(required_flags - FLAGS):
@@ -133,7 +152,7 @@ def _create_selector(kind: str, text: str) -> Callable[[InterfaceAddress], bool]
         return lambda address: required_flags <= address.flags
     if kind == "network":
         try:
-            networks = tuple(ipaddress.ip_network(word) for word in words)
+            networks = tuple(ipaddress.ip_network(word, strict=False) for word in words)
         except ValueError as error:
             raise TemplateError(f'include "network": {error}') from None
         return lambda address: is_in_networks(address.ip, networks)
@@ -165,6 +184,8 @@ FLAGS = frozenset(
 
 def _include(kind: str, text: str, candidates: Addresses) -> Addresses:
     selected = _create_selector(kind, text)
+    if kind.lower() in ("network", "rfc", "rfcs") and "|" in text:  # The first alternative is preferred.
+        return list(dict.fromkeys(address for word in text.split("|") for address in _include(kind, word, candidates)))
     return [address for address in candidates if selected(address)]
 
 
@@ -213,10 +234,7 @@ def _shift_address(address: InterfaceAddress, operation: str, offset: int) -> In
         number = int(address.ip) + offset
         number %= 1 << address.ip.max_prefixlen
     else:
-        begin = network.network_address if offset >= 0 else network.broadcast_address
-        number = (
-            int(network.network_address) + (int(begin) - int(network.network_address) + offset) % network.num_addresses
-        )
+        number = int(network.network_address) + offset % network.num_addresses
     return address._replace(at=type(address.at)((number, network.prefixlen)))
 
 
@@ -229,7 +247,7 @@ def _mask_address(address: InterfaceAddress, bits: int) -> InterfaceAddress:
 
 def format_attribute(name: str, address: InterfaceAddress) -> str:
     """Return an attribute of an address as a string."""
-    return str(_ATTRIBUTES[name](address))
+    return str(_ATTRIBUTES[name.lower()](address))
 
 
 def _usable_address(address: InterfaceAddress, is_last: bool) -> str:
@@ -255,7 +273,7 @@ _ATTRIBUTES: dict[str, Callable[[InterfaceAddress], Any]] = {
     "last_usable": lambda one: _usable_address(one, True),
     "mask_bits": lambda one: one.at.network.prefixlen,
     "netmask": lambda one: one.at.netmask,
-    "network": lambda one: one.at.network,
+    "network": lambda one: one.at.network.network_address,
     "octets": lambda one: " ".join(str(octet) for octet in one.ip.packed),
     "port": lambda one: 0,
     "size": lambda one: one.at.network.num_addresses,
@@ -268,13 +286,13 @@ _ATTRIBUTES: dict[str, Callable[[InterfaceAddress], Any]] = {
 
 
 def _attr(name: str, candidates: Addresses) -> str:
-    if name not in _ATTRIBUTES:
+    if name.lower() not in _ATTRIBUTES:
         raise TemplateError(f'attr: unsupported attribute "{name}"')
     return format_attribute(name, candidates[0]) if candidates else ""
 
 
 def _join(name: str, separator: str, candidates: Addresses) -> str:
-    if name not in _ATTRIBUTES:
+    if name.lower() not in _ATTRIBUTES:
         raise TemplateError(f'join: unsupported attribute "{name}"')
     return separator.join(format_attribute(name, address) for address in candidates)
 
@@ -285,11 +303,11 @@ FUNCTIONS: dict[str, tuple[tuple[type, ...], Callable[..., Any], bool]] = {
     "GetPrivateInterfaces": ((), _private_addresses, True),
     "GetPublicInterfaces": ((), _public_addresses, True),
     "GetPrivateIP": ((), lambda interfaces: _format_first(_private_addresses(interfaces)), True),
-    "GetPrivateIPs": ((), lambda interfaces: _format_all(_private_addresses(interfaces)), True),
+    "GetPrivateIPs": ((), lambda interfaces: _format_all(_private_addresses(interfaces, "type,size")), True),
     "GetPublicIP": ((), lambda interfaces: _format_first(_public_addresses(interfaces)), True),
-    "GetPublicIPs": ((), lambda interfaces: _format_all(_public_addresses(interfaces)), True),
-    "GetInterfaceIP": ((str,), lambda name, interfaces: _format_first(_interface_addresses(name, interfaces)), True),
-    "GetInterfaceIPs": ((str,), lambda name, interfaces: _format_all(_interface_addresses(name, interfaces)), True),
+    "GetPublicIPs": ((), lambda interfaces: _format_all(_public_addresses(interfaces, "type,size")), True),
+    "GetInterfaceIP": ((str,), _interface_ip, True),
+    "GetInterfaceIPs": ((str,), _interface_ips, True),
     "sort": ((str, list), sort_addresses, False),
     "include": ((str, str, list), _include, False),
     "exclude": ((str, str, list), _exclude, False),

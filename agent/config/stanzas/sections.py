@@ -259,8 +259,7 @@ def read_node_addresses(read: SettingsReader, lan: str) -> dict[str, str]:
     wan = parse_optional_address("advertise_addr_wan", read.string("advertise_addr_wan"))
     if wan in ("0.0.0.0", "::"):
         raise ConfigError("advertise_addr_wan cannot be 0.0.0.0, :: or [::]")
-    wan = wan or by_family.get("wan_ipv4") or by_family.get("wan_ipv6") or lan
-    advertised = {"lan": lan, "wan": wan}
+    advertised = {"lan": lan, "wan": wan or lan}
     for scope in ("lan", "wan"):
         advertised[f"{scope}_{'ipv6' if ':' in advertised[scope] else 'ipv4'}"] = advertised[scope]
     configured = read.string_map("tagged_addresses")
