@@ -35,11 +35,11 @@ class DataDir:
                 problem = check_offline_time(self.path, config.server_rejoin_age_max)
                 if problem:
                     raise ConfigError(problem)
-            configured_id = find_configured_id(config)
+            initial_id = find_configured_id(config)
             self.node_id = (
-                resolve_node_id(self.path, configured_id)
+                resolve_node_id(self.path, config.node_id, initial_id)
                 if self.path is not None
-                else configured_id or str(uuid.uuid4())
+                else initial_id or str(uuid.uuid4())
             )
             """The node's UUID, stable as long as the directory exists."""
         except BaseException:
@@ -76,14 +76,14 @@ def _lock_directory(path: Path) -> int:
 
 
 def find_configured_id(config: Config) -> str:
-    """Return the node ID that a configuration fixes; "" if it is random."""
+    """Return the node ID that a configuration gives to a new node; "" if it is random."""
     return config.node_id or (derive_host_id() if config.host_node_id else "")
 
 
-def resolve_node_id(directory: Path, configured_id: str) -> str:
-    """Return the node ID of a data directory; a new directory gets `configured_id`, or a random one.
+def resolve_node_id(directory: Path, configured_id: str, initial_id: str = "") -> str:
+    """Store and return the node ID: the configured one, else the stored one, else `initial_id` or a random one.
 
-    Raises ConfigError if it belongs to another node, or OSError.
+    Raises ConfigError if the directory's Raft state belongs to another node, or OSError.
     """
     path = directory / "node-id"
     try:
@@ -92,13 +92,17 @@ def resolve_node_id(directory: Path, configured_id: str) -> str:
         stored = None
     if stored and not _TRUNCATED_ID.fullmatch(stored):
         if configured_id and stored != configured_id:
-            raise ConfigError(f"data_dir {directory} belongs to node {stored}, not to {configured_id}")
+            if (owner := _read_raft_id(directory)) not in ("", configured_id):
+                raise ConfigError(f"data_dir {directory} belongs to node {owner}, not to {configured_id}")
+            log.warning("node_id replaces the stored ID: stored=%s node_id=%s", stored[:64], configured_id)
+            write_atomically(path, configured_id.encode(), 0o644)
+            return configured_id
         try:
             return str(uuid.UUID(stored))
         except ValueError:
             raise ConfigError(f"{path} does not hold a node ID: {stored[:64]!r}") from None
     raft_id = _read_raft_id(directory)
-    identifier = raft_id or configured_id or str(uuid.uuid4())
+    identifier = raft_id or configured_id or initial_id or str(uuid.uuid4())
     if stored is not None:
         source = "that of its Raft state" if raft_id else "the configured one" if configured_id else "a new one"
         log.warning("%s is empty or incomplete: the node's ID is %s, %s", path, identifier, source)
