@@ -119,6 +119,7 @@ class Agent:
         self.node_id = data.node_id
         self.tasks = Tasks(log)
         self._has_left = False
+        self._reload_lock = asyncio.Lock()
         self._join_failure = ""
         self.shutdown_signal = ShutdownSignal()
 
@@ -312,11 +313,10 @@ class Agent:
 
     def _create_events(self) -> Events:
         config, local = self.config, self.local
-        commands = RemoteExec(
-            self.agent_caller.call, config.node_name, config.datacenter, not config.disable_remote_exec
-        )
+        commands = RemoteExec(self.agent_caller.call, config.node_name, config.datacenter)
 
         def run_command(event: Event) -> None:
+            commands.is_allowed = not self.config.disable_remote_exec
             self.tasks.run("a remote command", commands.handle(event.payload, self.namespaces.named(event.namespace)))
 
         def list_services(namespace: Stored) -> list[tuple[str, list[str]]]:
@@ -483,7 +483,11 @@ class Agent:
 
     async def reload(self) -> str:
         """Read files and flags again and apply the settings that can change at run time. Returns an error or ""."""
-        return await asyncio.shield(config_reload.reload(self))  # A client that hangs up must not stop it halfway.
+        return await asyncio.shield(self._reload())  # A client that hangs up must not stop it halfway.
+
+    async def _reload(self) -> str:
+        async with self._reload_lock:
+            return await config_reload.reload(self)
 
     def apply_config(self, previous: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:
         """Apply the new configuration to the agent's parts; `previous` is the old one."""
@@ -494,7 +498,7 @@ class Agent:
         self.dns.reload(config)
         self.proxies.update_recursors(_recursor_endpoints(config))
         self.telemetry.reload(config.telemetry)
-        if config.acl.tokens != previous.acl.tokens:
+        if config.acl != previous.acl:
             self.tokens.configure(config.acl)
         self.watches.reload(config.watches)
         self.apply_on_demand()

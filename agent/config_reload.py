@@ -5,18 +5,17 @@ import logging
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
-from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
 
 from agent.config.definitions.services import DefinitionError
 from agent.config.keys import RELOADABLE
-from agent.config.load import load_config
+from agent.config.load import list_config_paths, load_config
 from agent.config.settings import Config, ConfigError
 from agent.security.auto_encrypt import TlsManager
 from agent.security.server_certificate import store_server_certificate
-from agent.security.tls_contexts import check_tls_for_checks, https_context, rpc_rules
+from agent.security.tls_contexts import check_tls_for_checks, grpc_context, https_context, rpc_rules
 from agent.services.registrations import Registrations
 from agent.telemetry.logs import LEVELS, set_level
 from model.durable_files import StorageError
@@ -54,7 +53,7 @@ class ReloadableAgent(Protocol):
 async def reload(agent: ReloadableAgent) -> str:
     """Reread files and flags and apply the changes. Returns an error (nothing is changed then), or ""."""
     try:
-        fresh, warnings = load_config(agent.argv, agent.auto_config_settings)
+        fresh, warnings = await asyncio.to_thread(load_config, agent.argv, agent.auto_config_settings)
     except ConfigError as error:
         return str(error)
     if fresh.log_level not in LEVELS:
@@ -65,6 +64,7 @@ async def reload(agent: ReloadableAgent) -> str:
             await asyncio.to_thread(store_server_certificate, config)
         rules = rpc_rules(config, agent.tls_manager.credentials)
         https = https_context(config, agent.tls_manager.credentials)
+        grpc_context(config, agent.tls_manager.credentials)
         check_tls_for_checks(config)
     except ConfigError as error:
         return str(error)
@@ -82,34 +82,38 @@ async def reload(agent: ReloadableAgent) -> str:
 
 
 def merge_reloadable(current: Config, loaded: Config) -> Config:
-    """Return the running configuration with the reloadable settings updated; `telemetry` and `acl` only in part."""
+    """Return the running configuration with the reloadable settings updated; some stanzas only in part."""
     changed = {name: getattr(loaded, name) for name in RELOADABLE}
     telemetry = loaded.telemetry
     changed["telemetry"] = msgspec.structs.replace(
         current.telemetry, filter_default=telemetry.filter_default, allowed=telemetry.allowed, blocked=telemetry.blocked
     )
-    changed["acl"] = msgspec.structs.replace(current.acl, tokens=loaded.acl.tokens)
+    changed["acl"] = msgspec.structs.replace(
+        current.acl, tokens=loaded.acl.tokens, enable_token_persistence=loaded.acl.enable_token_persistence
+    )
+    changed["ui_settings"] = msgspec.structs.replace(loaded.ui_settings, folder=current.ui_settings.folder)
     return msgspec.structs.replace(current, **changed)
 
 
+def list_watched_paths(argv: list[str], config: Config) -> list[str]:
+    """Return what `auto_reload_config` watches: the configuration, and certificates and keys that others write."""
+    paths = list_config_paths(argv)
+    for interface in (config.tls.internal_rpc, config.tls.https, config.tls.grpc):
+        if interface.cert_file and not interface.ca_key_file:
+            paths += [interface.cert_file, interface.key_file]
+    return paths
+
+
 def compute_signature(paths: Iterable[str]) -> FilesSignature:
-    """Return the names, inodes, times and sizes of files, and of those in directories, to detect changes."""
+    """Return the names, inodes, times and sizes of files and directories, to detect changes."""
     states = set()
     for path in paths:
-        for file in (Path(path), *_list_config_files(path)):
-            try:
-                state = os.stat(file)
-            except OSError:
-                continue
-            states.add((str(file), state.st_ino, state.st_mtime_ns, state.st_size))
+        try:
+            state = os.stat(path)
+        except OSError:
+            continue
+        states.add((path, state.st_ino, state.st_mtime_ns, state.st_size))
     return frozenset(states)
-
-
-def _list_config_files(path: str) -> list[Path]:
-    try:
-        return [child for child in Path(path).iterdir() if child.suffix in (".json", ".hcl", ".pem", ".crt", ".key")]
-    except OSError:
-        return []
 
 
 async def reload_on_change(
@@ -122,7 +126,7 @@ async def reload_on_change(
     applied = last = initial
     while True:
         await asyncio.sleep(POLL_INTERVAL)
-        now = await asyncio.to_thread(compute_signature, paths())
+        now = await asyncio.to_thread(lambda: compute_signature(paths()))
         if now == last and now != applied:
             applied = now
             log.info("a configuration file has changed")

@@ -20,7 +20,7 @@ from agent.cluster.coordinates import read_coordinates, report_coordinates
 from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_pool, stay_joined
 from agent.cluster.known_servers import add_known_servers
 from agent.config.definitions.services import DefinitionError
-from agent.config.load import list_config_paths, load_config
+from agent.config.load import load_config
 from agent.config.settings import Config, ConfigError
 from agent.expiry import expire_periodically
 from agent.gauges import count_initial_members
@@ -87,7 +87,9 @@ async def run_until_closed(
 ) -> AsyncIterator[Agent]:
     """Run an agent while the context is open; `systemd` is notified of its state. Raises StartError."""
     systemd = systemd or SystemdNotifier({})
-    files = config_reload.compute_signature(list_config_paths(argv)) if config.auto_reload_config else None
+    files = None
+    if config.auto_reload_config:
+        files = config_reload.compute_signature(config_reload.list_watched_paths(argv, config))
     async with contextlib.AsyncExitStack() as stack:
         try:
             data = DataDir(config)
@@ -308,7 +310,9 @@ async def _reload_on_change(
     agent: Agent, initial_signature: config_reload.FilesSignature, systemd: SystemdNotifier
 ) -> None:
     await config_reload.reload_on_change(
-        lambda: list_config_paths(agent.argv), initial_signature, lambda: _reload(agent, systemd)
+        lambda: config_reload.list_watched_paths(agent.argv, agent.config),
+        initial_signature,
+        lambda: _reload(agent, systemd),
     )
 
 

@@ -111,7 +111,7 @@ class RemoteExec:
     def __init__(
         self, call: Callable[[str, Wire], Awaitable[Any]], node: str, datacenter: str, allowed: bool = True
     ) -> None:
-        self._is_allowed = allowed
+        self.is_allowed = allowed
         self._call = call
         self._node = node
         self._datacenter = datacenter
@@ -119,7 +119,7 @@ class RemoteExec:
 
     async def handle(self, payload: bytes, namespace: str = "") -> None:
         """Run the job of an event, whose namespace is given as calls name it; errors are logged."""
-        if not self._is_allowed:
+        if not self.is_allowed:
             log.info("ignoring a remote command, because disable_remote_exec is set")
             return
         if self._running >= MAX_JOBS:

@@ -63,7 +63,7 @@ class ServerRole:
     def reload(self, config: Config, previous: Config) -> None:
         """Apply the other settings that can change at run time."""
         self.server.set_snapshot_timing(_to_snapshot_timing(config.raft))
-        if config.config_entries != previous.config_entries:
+        if config.config_entries != previous.config_entries or self.server.raft.ready_for_reads:
             self._write_entries(config)
 
     def start_tasks(self, config: Config) -> None:
@@ -81,7 +81,7 @@ class ServerRole:
         stop()
 
     def _write_entries(self, config: Config) -> None:
-        if config.config_entries:
+        if config.config_entries and config.primary_datacenter in ("", config.datacenter):
             task = write_entries(self.server, config.config_entries)
             self._tasks.run("writing the configuration entries from the configuration files", task)
 

@@ -1,5 +1,7 @@
 """Combines defaults, files and flags, in this order, into one `Config`."""
 
+import contextlib
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -10,7 +12,7 @@ from agent.config.definitions.files import find_on_demand, to_api_format
 from agent.config.flags import parse_flags
 from agent.config.settings import Config, ConfigError
 from agent.config.settings_reader import SettingsReader
-from agent.config.sources import MergedSettings, merge_sources, read_sources
+from agent.config.sources import MergedSettings, find_format, merge_sources, read_sources
 from agent.config.stanzas.gossip import find_gossip_warnings
 from agent.config.stanzas.segments import find_segment_warnings
 from agent.config.validation import check_service, check_start
@@ -51,8 +53,15 @@ def read_services(sources: list[tuple[str, str]], config_format: str) -> list[di
 
 
 def list_config_paths(argv: list[str]) -> list[str]:
-    """Return the files and directories of an agent's configuration. Raises ConfigError."""
-    return [path for kind, path in parse_flags(argv)[1] if kind != "hcl"]
+    """Return the files and directories of an agent's configuration, and the sources and certificates in the latter."""
+    _, sources, _, config_format = parse_flags(argv)
+    paths = [path for kind, path in sources if kind != "hcl"]
+    for path in tuple(paths):
+        with contextlib.suppress(OSError):
+            for child in filter(Path.is_file, Path(path).iterdir()):
+                if config_format or find_format(child) or child.suffix in (".pem", ".crt", ".key"):
+                    paths.append(str(child))
+    return paths
 
 
 def _build_config(merged: MergedSettings, dev: bool) -> tuple[Config, list[str]]:

@@ -43,19 +43,19 @@ def read_sources(sources: list[tuple[str, str]], config_format: str) -> ParsedSo
             for child in _list_files(path):
                 if not child.exists():
                     result.warnings.append(f"skipping file {child}, it is a link to a missing file")
-                elif child_format := config_format or _find_format(child):
+                elif child_format := config_format or find_format(child):
                     result.parsed.append((str(child), _read_file(child, child_format)))
                 else:
                     reason = "extension must be .hcl or .json, or config format must be set"
                     result.warnings.append(f"skipping file {child}, {reason}")
-        elif file_format := config_format or _find_format(path):
+        elif file_format := config_format or find_format(path):
             result.parsed.append((value, _read_file(path, file_format)))
         else:
             raise ConfigError(f"config: file {value} has unsupported extension: use .json or .hcl, or -config-format")
     return result
 
 
-def _find_format(path: Path) -> str:
+def find_format(path: Path) -> str:
     """Return "json", "hcl" or "". A link without an extension has that of its target."""
     extension = path.suffix or path.resolve().suffix
     return extension[1:] if extension in _EXTENSIONS else ""

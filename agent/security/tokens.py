@@ -54,7 +54,8 @@ class AgentTokens:
 
     def __init__(self, config: AclConfig, data_dir: Path | None) -> None:
         self._configured = config.tokens
-        self._path = data_dir / _FILE if data_dir is not None and config.enable_token_persistence else None
+        self._file = data_dir / _FILE if data_dir is not None else None
+        self._path = self._file if config.enable_token_persistence else None
         self._write_lock = asyncio.Lock()
         self._overrides: dict[str, str] = {}
         """The tokens set over HTTP, by kind; they take precedence over the configuration."""
@@ -111,10 +112,14 @@ class AgentTokens:
         self._notify()
 
     def configure(self, config: AclConfig) -> None:
-        """Apply a new configuration. Tokens set over HTTP take precedence if persistence is enabled."""
-        self._configured = config.tokens
-        if self._path is None:
+        """Apply a new configuration. A change of its tokens drops those set over HTTP, unless they are persisted."""
+        was_persistent = self._path is not None
+        self._path = self._file if config.enable_token_persistence else None
+        if config.tokens != self._configured and not (was_persistent and self._path):
             self._overrides.clear()
+        self._configured = config.tokens
+        if not was_persistent:
+            self._load()
         self._notify()
 
     def _notify(self) -> None:
@@ -130,9 +135,8 @@ class AgentTokens:
         except (OSError, msgspec.DecodeError):  # The error's text might contain a secret.
             log.error("cannot read the stored tokens, using those of the configuration: file=%s", self._path)
             return
-        self._overrides = {
-            TOKEN_KINDS[name]: secret for name, secret in stored.items() if name in TOKEN_KINDS and secret
-        }
-        for kind in self._overrides:
+        persisted = {TOKEN_KINDS[name]: secret for name, secret in stored.items() if name in TOKEN_KINDS and secret}
+        self._overrides = persisted | self._overrides
+        for kind in persisted:
             if getattr(self._configured, kind):
                 log.warning('"%s" token present in both the configuration and persisted token store', kind)
