@@ -77,7 +77,8 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
     except StartError as error:
         log.error("%s", error)
         flush_logs()
-        print(f"==> {error}", flush=True)
+        if not config.log_json:
+            print(f"==> {error}", flush=True)
         return 1
 
 

@@ -22,7 +22,8 @@ LOG_FILE_MODE = 0o640
 _MIN_TIMESTAMP_DIGITS = 10
 """Shorter numbers are part of other names: `consul-2.log` is the current file of another agent."""
 _SYSLOG_PATHS = ("/dev/log", "/var/run/syslog")
-_SYSLOG_SEVERITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
+_SYSLOG_SEVERITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 5, logging.DEBUG: 6}
+"""As in Consul, INFO is syslog's "notice", and DEBUG its "info"."""
 _SYSLOG_DEBUG = 7
 
 

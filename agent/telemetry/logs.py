@@ -95,8 +95,14 @@ internal_errors = InternalErrorCounter()
 """The counter of this process, since its start."""
 
 
-def _format_time(record: logging.LogRecord) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{int(record.msecs):03d}Z"
+def _format_time(record: logging.LogRecord, digits: int = 3) -> str:
+    fraction = f"{int(record.created % 1 * 1_000_000):06d}"[:digits]
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{fraction}Z"
+
+
+def _format_module(record: logging.LogRecord) -> str:
+    name = record.name.removeprefix("lictor.")
+    return name if name.startswith("agent") else f"agent.{name}"
 
 
 class LineFormatter(logging.Formatter):
@@ -105,12 +111,11 @@ class LineFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Format a record as one line, and a traceback if there is one."""
         level = f"[{_LEVELS.get(record.levelno, record.levelname)}]"
-        name = record.name.removeprefix("lictor.")
         text = _format_message(record)
         if record.exc_info:
             trace = self.formatException(record.exc_info)[-MAX_MESSAGE:]
             text += "\n" + trace.encode("utf-8", "backslashreplace").decode("utf-8")
-        return f"{_format_time(record)} {level:<7} {name if name.startswith('agent') else 'agent.' + name}: {text}"
+        return f"{_format_time(record)} {level:<7} {_format_module(record)}: {text}"
 
 
 class JsonFormatter(logging.Formatter):
@@ -120,9 +125,9 @@ class JsonFormatter(logging.Formatter):
         """Format a record as one line."""
         level = _LEVELS.get(record.levelno, record.levelname).lower()
         body = {
-            "@timestamp": _format_time(record),
+            "@timestamp": _format_time(record, digits=6),
             "@level": level,
-            "@module": record.name.removeprefix("lictor."),
+            "@module": _format_module(record),
             "@message": _format_message(record),
         }
         if record.exc_info:

@@ -2,12 +2,16 @@
 
 import re
 import sys
+from typing import TYPE_CHECKING
 
 from agent.cli.command import Command, Flag
 from agent.cli.flags import Flags
 from agent.cli.help import format_command_help
 from agent.config.keys import FLAGS
 from model.go.errors import format_address
+
+if TYPE_CHECKING:
+    from agent.config.settings import Config
 
 
 def agent(flags: Flags) -> int:
@@ -17,7 +21,6 @@ def agent(flags: Flags) -> int:
     disable_garbage_collection()
     from agent.config.load import load_config
     from agent.config.settings import NO_DATA_DIR, ConfigError
-    from agent.config.version import CONSUL_VERSION, VERSION
     from agent.host.free_ports import pick_free_ports
     from agent.http.transport.early_ports import open_early
     from agent.telemetry.logs import configure_logging
@@ -38,6 +41,26 @@ def agent(flags: Flags) -> int:
     except (ValueError, OSError) as error:
         print(f"==> {error}", file=sys.stderr)
         return 1
+    if has_free_ports or not config.log_json:
+        _print_banner(config, has_free_ports)
+    early_addresses = () if config.auto_encrypt.tls else config.http_addrs
+    with open_early(early_addresses, config.ports.http, config.unix_sockets) as open_ports:
+        # The imports below are slower than everything before them.
+        import asyncio
+
+        from agent.lifecycle import run_agent
+
+        coroutine = run_agent(config, warnings, flags.words, open_ports)
+        try:
+            import uvloop
+        except ImportError:
+            return asyncio.run(coroutine)
+        return uvloop.run(coroutine)
+
+
+def _print_banner(config: "Config", has_free_ports: bool) -> None:
+    from agent.config.version import CONSUL_VERSION, VERSION
+
     ports, segment = config.ports, "<all>" if config.gossip.segments else config.gossip.segment
     print("==> Starting Consul agent...", flush=True)
     print(f"              Version: 'lictor {VERSION} (as Consul {CONSUL_VERSION})'")
@@ -58,19 +81,6 @@ def agent(flags: Flags) -> int:
     if config.dev:
         print("\n    Press Ctrl-C to stop; an agent with -dev keeps nothing.")
     print("\n==> Log data will now stream in as it occurs:\n", flush=True)
-    early_addresses = () if config.auto_encrypt.tls else config.http_addrs
-    with open_early(early_addresses, ports.http, config.unix_sockets) as open_ports:
-        # The imports below are slower than everything before them.
-        import asyncio
-
-        from agent.lifecycle import run_agent
-
-        coroutine = run_agent(config, warnings, flags.words, open_ports)
-        try:
-            import uvloop
-        except ImportError:
-            return asyncio.run(coroutine)
-        return uvloop.run(coroutine)
 
 
 def format_agent_help() -> str:
