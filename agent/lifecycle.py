@@ -29,6 +29,7 @@ from agent.host.data_dir import DataDir
 from agent.host.process import remove_pid_file, write_pid_file
 from agent.host.systemd import SystemdNotifier
 from agent.http.transport.early_ports import Ports
+from agent.http.transport.unix_sockets import UNIX, bind_unix
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.server_certificate import renew_server_certificate
@@ -207,13 +208,20 @@ async def _open_ports(agent: Agent) -> None:
     config = agent.config
     agent.apply_limits(config, https_context(config, agent.tls_manager.credentials))
     ports = config.ports
+
+    async def listen_grpc(address: str, port: int, secure: bool = False) -> None:
+        if address.startswith(UNIX):
+            await agent.grpc.listen_unix(bind_unix(Path(address.removeprefix(UNIX)), config.unix_sockets), secure)
+        else:
+            await agent.grpc.listen(address, port, secure)
+
     listeners = [("HTTP", agent.http.listen, host, ports.http, False) for host in config.http_addrs if ports.http >= 0]
     listeners += [
         ("HTTPS", agent.http.listen, host, ports.https, True) for host in config.https_addrs if ports.https > 0
     ]
-    listeners += [("gRPC", agent.grpc.listen, host, ports.grpc, False) for host in config.grpc_addrs if ports.grpc > 0]
+    listeners += [("gRPC", listen_grpc, host, ports.grpc, False) for host in config.grpc_addrs if ports.grpc > 0]
     if ports.grpc_tls > 0:
-        listeners += [("gRPC", agent.grpc.listen, host, ports.grpc_tls, True) for host in config.grpc_tls_addrs]
+        listeners += [("gRPC", listen_grpc, host, ports.grpc_tls, True) for host in config.grpc_tls_addrs]
     for protocol, listen, address, port, secure in listeners:
         try:
             await listen(address, port, secure)

@@ -1,7 +1,6 @@
 """The agent's gRPC ports, with and without TLS."""
 
 import asyncio
-import errno
 import logging
 import socket
 import ssl
@@ -42,8 +41,6 @@ class GrpcPorts:
 
     async def listen(self, address: str, port: int, secure: bool = False) -> None:
         """Listen at an IP address. Raises OSError on failure."""
-        if address.startswith("unix://"):
-            raise OSError(errno.EEXIST, "gRPC is served only on IP addresses")
         accept = self._accept_tls if secure else self._accept
         loop = asyncio.get_running_loop()
         if address == ALL_ADDRESSES:
@@ -51,6 +48,12 @@ class GrpcPorts:
         else:
             server = await loop.create_server(accept, **listen_at(address, port), backlog=BACKLOG)
         self._listeners.append(server)
+
+    async def listen_unix(self, listener: socket.socket, secure: bool = False) -> None:
+        """Listen at a bound Unix socket. Raises OSError on failure."""
+        accept = self._accept_tls if secure else self._accept
+        loop = asyncio.get_running_loop()
+        self._listeners.append(await loop.create_unix_server(accept, sock=listener, backlog=BACKLOG))
 
     async def stop(self) -> None:
         """Close the ports and every connection."""
