@@ -113,8 +113,11 @@ KEYS: dict[str, tuple[object, str]] = {
     "acl_enable_token_replication": (None, "Use `acl.enable_token_replication` instead."),
     "acl_replication_token": (None, "It also enables `acl.enable_token_replication`."),
     "addresses.dns": (_CLIENT_ADDR, "Addresses for DNS."),
-    "addresses.grpc": (_CLIENT_ADDR, "IP addresses for gRPC."),
-    "addresses.grpc_tls": (_CLIENT_ADDR, "IP addresses for gRPC with TLS."),
+    "addresses.grpc": (
+        _CLIENT_ADDR,
+        "Addresses for gRPC, or `unix:///path`, which `connect envoy` needs as `-grpc-addr`.",
+    ),
+    "addresses.grpc_tls": (_CLIENT_ADDR, "Addresses for gRPC with TLS, or `unix:///path`."),
     "addresses.http": (_CLIENT_ADDR, "Addresses for HTTP, or `unix:///path`."),
     "addresses.https": (_CLIENT_ADDR, "Addresses for HTTPS, or `unix:///path`."),
     "advertise_addr": (
@@ -122,14 +125,20 @@ KEYS: dict[str, tuple[object, str]] = {
         "Address at which other agents in the datacenter reach this one. Accepts a template; one that yields no "
         "address is ignored with a warning.",
     ),
-    "advertise_addr_ipv4": (None, "IPv4 address to advertise on a dual-stack host."),
-    "advertise_addr_ipv6": (None, "IPv6 address to advertise on a dual-stack host."),
+    "advertise_addr_ipv4": (
+        None,
+        "The tagged address `lan_ipv4`. It also replaces `advertise_addr` if that cannot be detected.",
+    ),
+    "advertise_addr_ipv6": (
+        None,
+        "The tagged address `lan_ipv6`. It also replaces `advertise_addr` if that cannot be detected.",
+    ),
     "advertise_addr_wan": (
         Varies("`advertise_addr`"),
         "Address at which other datacenters reach this agent. Accepts a template.",
     ),
-    "advertise_addr_wan_ipv4": (None, "IPv4 address to advertise to other datacenters on a dual-stack host."),
-    "advertise_addr_wan_ipv6": (None, "IPv6 address to advertise to other datacenters on a dual-stack host."),
+    "advertise_addr_wan_ipv4": (None, "The tagged address `wan_ipv4`."),
+    "advertise_addr_wan_ipv6": (None, "The tagged address `wan_ipv6`."),
     "advertise_reconnect_timeout": (None, "How long other agents remember this client agent after it has failed."),
     "alt_domain": (None, "Second domain for DNS."),
     "audit.enabled": (False, "Records every request to the HTTP API; see [Audit log](audit.md)."),
@@ -181,7 +190,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "auto_encrypt.dns_san": _DNS_SANS,
     "auto_encrypt.ip_san": _IP_SANS,
     "auto_encrypt.tls": (False, "Makes this client agent get its certificate from the servers."),
-    "auto_reload_config": (False, "Reloads the configuration when one of its files changes."),
+    "auto_reload_config": (
+        False,
+        "Reloads the configuration when one of its files, a `cert_file` or a `key_file` changes.",
+    ),
     "autopilot.cleanup_dead_servers": (
         True,
         "Removes failed servers. Like all keys in `autopilot`, it only sets the initial value of a new cluster.",
@@ -217,7 +229,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "checks": ([], "Checks of the node."),
     "client_addr": ("127.0.0.1", "Addresses for HTTP, DNS and gRPC, separated by spaces. Accepts a template."),
     "cloud": _NOT_YET,
-    "config_entries.bootstrap": ([], "Configuration entries that a new cluster starts with; existing ones are kept."),
+    "config_entries.bootstrap": (
+        [],
+        "Configuration entries that the primary datacenter's leader writes after its start or a reload, if missing.",
+    ),
     "connect.ca_config": (
         {},
         "Settings of a new cluster's CA; change them later with `connect ca set-config`. For Vault, see [its "
@@ -240,7 +255,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "default_query_time": ("300s", "How long a blocking query waits if it has no `?wait`."),
     "disable_anonymous_signature": _NO_UPDATE_CHECK,
     "disable_coordinates": (False, "Stops sending network coordinates, which `rtt` and `?near` need."),
-    "disable_host_node_id": (True, "Generates a random node ID; if false, the ID is derived from the machine's ID."),
+    "disable_host_node_id": (
+        True,
+        "Generates a random node ID; if false, a new node's ID is derived from the machine's ID.",
+    ),
     "disable_http_unprintable_char_filter": (
         False,
         "Accepts URLs with unprintable characters, for keys that contain them.",
@@ -293,8 +311,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "enable_central_service_config": (True, "Applies `service-defaults` and `proxy-defaults` to registered services."),
     "enable_debug": (
         False,
-        "`/debug/pprof` is specific to Go: it responds with 401 without this key, and with 404 with it. Use `lictor "
-        "debug` instead.",
+        "`/debug/pprof` is specific to Go, and always responds with 404. Use `lictor debug` instead.",
     ),
     "enable_local_script_checks": (
         None,
@@ -332,11 +349,15 @@ KEYS: dict[str, tuple[object, str]] = {
     "http_config.use_cache": (True, "If false, `?cached` is ignored."),
     "leave_on_terminate": (Varies("true on clients"), "Leaves the cluster on SIGTERM."),
     "license_path": _ENTERPRISE,
+    "license_poll_base_time": _ENTERPRISE,
+    "license_poll_max_time": _ENTERPRISE,
+    "license_update_base_time": _ENTERPRISE,
+    "license_update_max_time": _ENTERPRISE,
     "limits.http_max_conns_per_client": (
         200,
         "Maximum number of HTTP and HTTPS connections from one address; 0 or -1 for no limit.",
     ),
-    "limits.https_handshake_timeout": ("5s", "Timeout for a TLS handshake with the HTTP API."),
+    "limits.https_handshake_timeout": ("5s", "Timeout for a TLS handshake with the HTTP API; 0 for the default."),
     "limits.kv_max_value_size": (524288, "Maximum size of a key's value, in bytes."),
     "limits.request_limits.mode": (
         "disabled",
@@ -347,11 +368,11 @@ KEYS: dict[str, tuple[object, str]] = {
     "limits.request_limits.write_rate": (_NO_LIMIT, "Writes per second, with bursts of ten times as many."),
     "limits.rpc_client_timeout": (
         "60s",
-        "Timeout for the reply to an RPC call, in addition to the wait of a blocking query.",
+        "Timeout for the reply to an RPC call, in addition to the wait of a blocking query; 0 for none.",
     ),
     "limits.rpc_handshake_timeout": (
         "5s",
-        "Timeout for the first byte on the RPC port, and again for the TLS handshake.",
+        "Timeout for the first byte on the RPC port, and again for the TLS handshake; 0 for none.",
     ),
     "limits.rpc_max_burst": (1000, "Burst size for `limits.rpc_rate`."),
     "limits.rpc_max_conns_per_client": (
@@ -376,7 +397,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "log_rotate_duration": ("24h", "Time after which the log file is rotated."),
     "log_rotate_max_files": (0, "Number of rotated log files to keep; 0 keeps all, -1 none."),
     "max_query_time": ("600s", "Longest time that a blocking query may wait."),
-    "node_id": (Varies("random, stored in `data_dir`"), "ID of this node, a UUID."),
+    "node_id": (
+        Varies("random, stored in `data_dir`"),
+        "ID of this node, a UUID. It replaces the stored one, except on a server that has Raft state.",
+    ),
     "node_meta": ({}, "Metadata of this node."),
     "node_name": (Varies("the host's name"), "Name of this node, unique in the datacenter."),
     "non_voting_server": (False, ""),
@@ -436,6 +460,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "raft_boltdb.NoFreelistSync": (None, "lictor's log is not a BoltDB file."),
     "raft_logstore.backend": _ONE_LOG_STORE,
     "raft_logstore.boltdb.no_freelist_sync": _ONE_LOG_STORE,
+    "raft_logstore.disable_log_cache": _ONE_LOG_STORE,
     "raft_logstore.verification.enabled": _ONE_LOG_STORE,
     "raft_logstore.verification.interval": _ONE_LOG_STORE,
     "raft_logstore.wal.segment_size_mb": _ONE_LOG_STORE,
@@ -454,8 +479,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "reconnect_timeout_wan": ("72h", "How long failed servers of other datacenters are remembered."),
     "recursors": (
         [],
-        "DNS servers for other domains: IP addresses with an optional port, or templates. At most 2,048 queries wait "
-        "for them at a time; further ones fail immediately.",
+        "DNS servers for other domains: addresses or names with an optional port, or templates. Names are resolved at "
+        "each start and reload. At most 2,048 queries wait for them at a time; further ones fail immediately.",
     ),
     "rejoin_after_leave": (False, "Rejoins the cluster at start, even after leaving it."),
     "reporting": _NOT_YET,
@@ -529,7 +554,10 @@ KEYS: dict[str, tuple[object, str]] = {
     "telemetry.statsd_address": (None, "`host:port` of a statsd server."),
     "telemetry.statsite_address": (None, "`host:port` of a statsite server."),
     "tls.defaults.verify_server_hostname": (False, "Default for `tls.internal_rpc.verify_server_hostname`."),
-    "tls.grpc.use_auto_cert": (False, "Presents the certificate from `auto_encrypt`."),
+    "tls.grpc.use_auto_cert": (
+        False,
+        "Presents the certificate from `auto_encrypt`. True by default with `ports.grpc_tls` and no `cert_file`.",
+    ),
     "tls.grpc.verify_incoming": (
         _FROM_TLS_DEFAULTS,
         "Requires callers to present a certificate, which `ca_file` or `ca_path` verifies. Envoys, `consul-dataplane` "

@@ -65,6 +65,7 @@ of their names;
 Environment variables do not configure the agent.
 
 - Single values are replaced, lists are concatenated, and maps and stanzas are merged key by key, at any depth.
+  In a list, the values of flags such as `-recursor` come first.
 - Files end with `.json` or `.hcl`, unless `-config-format` specifies the format.
   Other files in a directory are skipped with a warning, and subdirectories are not read.
 - An unknown key is an error; the message suggests a similar key if there is one.
@@ -134,12 +135,14 @@ agent starts:
 
 - Sources: `GetAllInterfaces`, `GetDefaultInterfaces`, `GetPrivateInterfaces`, `GetPublicInterfaces`; and as strings \
 `GetPrivateIP`, `GetPrivateIPs`, `GetPublicIP`, `GetPublicIPs`, `GetInterfaceIP NAME`, `GetInterfaceIPs NAME`.
+  `GetPrivateIP` and `GetPublicIP` prefer the interface with the default route.
+  A `NAME` that no interface has is a regular expression.
 - `include`, `exclude` by `address`, `name` (regular expressions), `flags`, `network`, `rfc`, `size`, `type`, `port`; \
 alternatives are separated by `|` (for flags, all must match).
 - `sort` by `address`, `default`, `name`, `port`, `private`, `size`, `type`, each with `-` for the reverse order; \
 `unique`, `limit`, `offset`, `math`.
 - Results: `attr ATTRIBUTE` of the first, `join ATTRIBUTE SEPARATOR` of all.
-- Of Go's own functions: `not`, `and`, `or`, `eq`, `ne` and `len`.
+- Of Go's own functions: `not`, `and`, `or`, `eq`, `ne`, `len`, and `printf` with `%s`, `%d` and `%v`.
 
 Go's control structures (`range`, `with`, `if`) are not supported.
 

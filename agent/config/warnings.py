@@ -82,6 +82,13 @@ def _find_incomplete_tls(merged: dict[str, Any], config: Config) -> list[str]:
             messages.append(f"tls.{name} has only one of cert_file and key_file, which is ignored")
         if interface.ca_path and not interface.ca_file and (skipped := find_skipped_authorities(interface.ca_path)):
             messages.append(f"tls.{name} does not trust {skipped[0]}: ca_path has files beside its subdirectories")
+    if (
+        config.server
+        and config.ports.grpc_tls > 0
+        and config.tls.grpc.verify_incoming
+        and not config.tls.grpc.cert_file
+    ):
+        messages.append("tls.grpc.verify_incoming has no effect without tls.grpc.cert_file and key_file")
     if config.auto_encrypt.allow_tls and not config.tls.internal_rpc.verify_incoming:
         messages.append("if auto_encrypt.allow_tls is turned on, tls.internal_rpc.verify_incoming should be enabled")
     return messages
@@ -161,6 +168,25 @@ def _find_empty_addresses(merged: dict[str, Any], config: Config) -> list[str]:
     return messages
 
 
+def _find_tagged_only(merged: dict[str, Any], config: Config) -> list[str]:
+    """Return a warning for each address of one family that seems meant to replace the advertised address."""
+    messages = []
+    for scope, key in (("lan", "advertise_addr"), ("wan", "advertise_addr_wan")):
+        advertised = config.tagged_addresses[scope]
+        family = "ipv6" if ":" in advertised else "ipv4"
+        if not merged.get(key) and config.tagged_addresses[f"{scope}_{family}"] != advertised:
+            messages.append(f"{key}_{family} only sets a tagged address: agents use {advertised} unless {key} is set")
+    return messages
+
+
+def _find_empty_ranges(config: Config) -> list[str]:
+    return [
+        f"ports.{name}_min_port is greater than {name}_max_port: no port can be assigned"
+        for name in ("sidecar", "expose")
+        if getattr(config.ports, f"{name}_min_port") > getattr(config.ports, f"{name}_max_port")
+    ]
+
+
 def _find_loopback_fallback(merged: dict[str, Any], config: Config) -> list[str]:
     """Return a warning if the agent advertises the loopback address only because it has found no other."""
     is_configured = any(merged.get(key) for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6"))
@@ -181,6 +207,8 @@ def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
         *_find_incomplete_tls(merged, config),
         *_find_skipped_items(merged),
         *_find_empty_addresses(merged, config),
+        *_find_tagged_only(merged, config),
+        *_find_empty_ranges(config),
         *_find_loopback_fallback(merged, config),
         *_find_disabled_http(merged, config),
         *find_unwise_settings(config),

@@ -5,6 +5,7 @@ import importlib.util
 import ssl
 from typing import Any
 
+from agent.config.addresses import is_ip_address
 from agent.config.settings import Config
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
 from rpc.contexts import AuthorityError, add_authorities, client_context
@@ -19,14 +20,13 @@ def describe_ports(config: Config, mesh_roots: str) -> dict[str, Any]:
     `mesh_roots` are the CAs (PEM) of the certificate from `auto_encrypt`.
     """
     ports = []
-    if config.ports.grpc > 0:
-        ports.append({"Addresses": config.grpc_addrs, "Port": config.ports.grpc, "TLS": False, "Authorities": ""})
+    plain, secure = (list(filter(is_ip_address, hosts)) for hosts in (config.grpc_addrs, config.grpc_tls_addrs))
+    if config.ports.grpc > 0 and plain:
+        ports.append({"Addresses": plain, "Port": config.ports.grpc, "TLS": False, "Authorities": ""})
     tls = config.tls.grpc
-    if config.ports.grpc_tls > 0 and (tls.cert_file or tls.use_auto_cert):
+    if config.ports.grpc_tls > 0 and secure and (tls.cert_file or tls.use_auto_cert):
         roots = _read_authorities(tls.ca_file, tls.ca_path) if tls.cert_file else mesh_roots
-        ports.append(
-            {"Addresses": config.grpc_tls_addrs, "Port": config.ports.grpc_tls, "TLS": True, "Authorities": roots}
-        )
+        ports.append({"Addresses": secure, "Port": config.ports.grpc_tls, "TLS": True, "Authorities": roots})
     is_supported = importlib.util.find_spec("envoy") is not None
     return {"Ports": ports, "Problem": "" if is_supported else ENVOY_SUPPORT_MISSING + advise_installation()}
 

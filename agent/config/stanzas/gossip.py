@@ -41,14 +41,14 @@ def read_gossip_config(
     wan_join_addresses = parse_join_addresses("retry_join_wan", read.strings("retry_join_wan"))
     return GossipConfig(
         lan=PoolOptions(
-            bind=_read_address(read, "serf_lan"),
+            bind=parse_optional_address("serf_lan", read.string("serf_lan")),
             timing=_read_timing(read, "gossip_lan", LOCAL if dev else LAN, "reconnect_timeout"),
             allowed=_read_networks(read, "serf_lan_allowed_cidrs"),
             keyring_file=Path(data_dir, LAN_KEYRING) if data_dir else None,
             **shared,
         ),
         wan=PoolOptions(
-            bind=_read_address(read, "serf_wan"),
+            bind=parse_optional_address("serf_wan", read.string("serf_wan")),
             advertise=advertise,
             timing=_read_timing(read, "gossip_wan", LOCAL if dev else WAN, "reconnect_timeout_wan"),
             allowed=_read_networks(read, "serf_wan_allowed_cidrs"),
@@ -125,10 +125,6 @@ def _parse_key(text: str) -> bytes:
     if len(key) not in KEY_SIZES:
         raise ConfigError(f"encrypt has invalid key: it has {len(key)} bytes, not 16, 24 or 32")
     return key
-
-
-def _read_address(read: SettingsReader, key: str) -> str:
-    return parse_optional_address(key, read.string(key))
 
 
 def _read_networks(read: SettingsReader, key: str) -> tuple[Network, ...]:
