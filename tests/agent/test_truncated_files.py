@@ -59,6 +59,7 @@ def test_a_mistyped_node_id_is_not_replaced(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="does not hold a node ID"):
         data_dir.resolve_node_id(tmp_path, "")
     (tmp_path / "node-id").write_text(NODE)
+    recovery.claim_directory(tmp_path / "raft", NODE)
     with pytest.raises(ValueError, match="belongs to node"):
         data_dir.resolve_node_id(tmp_path, NODE.replace("0", "1"))
 

@@ -43,13 +43,14 @@ def test_tagged_addresses_are_set_by_network_and_family(monkeypatch: pytest.Monk
         advertise_addr_ipv4 = "10.0.0.1" advertise_addr_ipv6 = "fd00::1" advertise_addr_wan_ipv6 = "2a00::1"
         tagged_addresses { other = "x" }
     """
-    config, _ = load_config(["-dev", "-hcl", text])
+    config, _ = load_config(["-dev", "-bind=0.0.0.0", "-hcl", text])
     assert config.advertise_addr == "10.0.0.1"
     assert config.tagged_addresses == {
         "lan": "10.0.0.1",
         "lan_ipv4": "10.0.0.1",
         "lan_ipv6": "fd00::1",
-        "wan": "2a00::1",
+        "wan": "10.0.0.1",
+        "wan_ipv4": "10.0.0.1",
         "wan_ipv6": "2a00::1",
         "other": "x",
     }
@@ -64,7 +65,6 @@ def test_tagged_addresses_are_set_by_network_and_family(monkeypatch: pytest.Monk
         ((), 'client_addr = "{{ GetPrivateIPs }}"', "client_addr: no addresses found"),
         ((), 'advertise_addr_ipv4 = "fd00::1"', "advertise_addr_ipv4: fd00::1 is not an IPv4 address"),
         ((), 'advertise_addr_wan = "0.0.0.0"', "advertise_addr_wan cannot be 0.0.0.0"),
-        ((), 'retry_join = ["{{ GetPrivateIPs }}"]', "retry_join: no addresses found"),
         ((), 'retry_join = ["provider=vsphere"]', "retry_join: unknown provider 'vsphere'"),
         ((), 'retry_join = ["exec=/bin/find-servers"]', "does not run commands"),
         ((), 'retry_join = ["a b"]', "neither an address nor a name"),

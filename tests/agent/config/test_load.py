@@ -60,7 +60,7 @@ def test_files_are_merged_in_order_and_flags_win(tmp_path: Path) -> None:
         (["-dev", "-encrypt=c2hvcnQ="], "it has 5 bytes"),
         (["-dev", "-protocol=99"], "protocol: version 99"),
         (["-dev", "-raft-protocol=1"], "raft_protocol version 1"),
-        (["-dev", "-recursor=not an address"], "recursors: 'not an address'"),
+        (["-dev", "-recursor=127.0.0.1:x"], "recursors: '127.0.0.1:x'"),
         (["-dev", "-serf-lan-port=0"], "ports.serf_lan must be a valid port"),
         (["-dev", "-hcl", 'reconnect_timeout = "soon"'], "reconnect_timeout: invalid duration"),
         (["-dev", "-hcl", 'check { name = "c" http = "http://x" }'], "checks[0]: Interval must be > 0"),

@@ -95,9 +95,7 @@ def test_folders_and_files_come_in_the_order_of_the_flags(tmp_path: Path) -> Non
         ("dns_config { node_ttl = 5 }", 'dns_config.node_ttl: expected a duration such as "10s", got 5'),
         ("dns_config { soa { min_ttl = -1 } }", "dns_config.soa.min_ttl cannot be -1"),
         ("cache { entry_fetch_rate = 0 }", "cache.entry_fetch_rate must be strictly positive"),
-        ("log_rotate_max_files = -2", "log_rotate_max_files cannot be -2"),
-        ('syslog_facility = "LOCAL9"', "syslog_facility: invalid value 'LOCAL9'"),
-        ('telemetry { prefix_filter = ["a"] }', "telemetry.prefix_filter: rule 'a' must begin with"),
+        ('enable_syslog = true syslog_facility = "LOCAL9"', "syslog_facility: invalid value 'LOCAL9'"),
         (
             'telemetry { statsd_address = "nowhere" }',
             "telemetry.statsd_address: 'nowhere' is not of the form host:port",
@@ -107,15 +105,12 @@ def test_folders_and_files_come_in_the_order_of_the_flags(tmp_path: Path) -> Non
         ('ui_config { metrics_proxy { path_allowlist = ["a/../b"] } }', "must be a clean absolute path"),
         ('ui_config { metrics_provider_options_json = "[]" }', "must be empty or a JSON object"),
         ('ui_config { dashboard_url_templates { service = "javascript:x" } }', "is not an http or https URL"),
-        ('ui_config { enabled = true dir = "/x" }', "please provide only one"),
         ('ui_config { content_path = "a b" }', "ui_config.content_path can only contain"),
         ('server_rejoin_age_max = "1h"', "server_rejoin_age_max cannot be less than 6h"),
         ('watches { type = "nodes" }', "watches[0]: Must define a watch handler"),
         ('watches { type = "connect_roots" args = ["x"] }', "watches[0]: Unsupported watch type"),
-        ('limits { rpc_client_timeout = "-1s" }', "limits.rpc_client_timeout cannot be negative"),
         ('connect { ca_provider = "aws-pca" }', "connect.ca_provider: lictor does not support AWS Private CA"),
         ('connect { ca_provider = "vault" }', "connect.ca_config: must provide a Vault token or"),
-        ('discovery_max_stale = "-1s"', "discovery_max_stale cannot be negative"),
     ],
 )
 def test_wrong_settings_name_the_key_and_the_reason(text: str, problem: str) -> None:

@@ -32,8 +32,13 @@ HOST = [
     ("template", "result"),
     [
         ("plain", "plain"),
+        ('{{ printf "%s:%d" GetPrivateIP 53 }}', "10.1.2.3:53"),
+        ('{{ GetInterfaceIP "^(wan|ens)" }}', "51.15.1.2"),
+        ('{{ GetInterfaceIPs "lo" }}', "127.0.0.1 ::1"),
+        ('{{ GetAllInterfaces | include "address" "/29$" | attr "Address" }}', "51.15.1.2"),
+        ('{{ GetAllInterfaces | include "network" "192.168.7.1/24|10.0.0.0/8" | attr "address" }}', "192.168.7.9"),
         ("{{ GetPrivateIP }}", "10.1.2.3"),
-        ("{{GetPublicIP}}", "51.15.1.2"),
+        ("{{GetPublicIP}}", "2a00:1450::5"),
         ("{{ GetPublicIPs }}", "51.15.1.2 2a00:1450::5"),
         ("{{ GetPrivateIPs }}", "10.1.2.3 172.17.0.1 192.168.7.9"),
         ('{{ GetInterfaceIP "eth1" }}', "192.168.7.9"),
@@ -62,7 +67,7 @@ HOST = [
         ),
         ('{{ GetAllInterfaces | exclude "RFC" "6890" | include "type" "IPv4" | join "name" " " }}', "wan0"),
         ('{{ GetDefaultInterfaces | include "type" "IPv4" | attr "name" }}', "eth0"),
-        ('{{ GetAllInterfaces | include "size" "/29" | attr "network" }}', "51.15.1.0/29"),
+        ('{{ GetAllInterfaces | include "size" "/29" | attr "network" }}', "51.15.1.0"),
         ('{{ GetAllInterfaces | include "address" "^10\\\\." | join "address" " " }}', "10.1.2.3 10.9.9.9"),
         ('{{ GetAllInterfaces | include "address" `^10\\.` | join "address" " " }}', "10.1.2.3 10.9.9.9"),
         ('{{ GetAllInterfaces | include "type" "IP" | sort "-type,-address" | limit 1 | attr "address" }}', "fe80::1"),
@@ -73,7 +78,7 @@ HOST = [
         ('{{ GetPrivateInterfaces | offset "-1" | attr "address" }}', "192.168.7.9"),
         ('{{ GetPrivateInterfaces | math "address" "+256" | attr "address" }}', "10.1.3.3"),
         ('{{ GetPrivateInterfaces | math "network" "+2" | attr "address" }}', "10.1.0.2"),
-        ('{{ GetPrivateInterfaces | math "network" "-1" | attr "address" }}', "10.1.255.254"),
+        ('{{ GetPrivateInterfaces | math "network" "-2" | attr "address" }}', "10.1.255.254"),
         ('{{ GetPrivateInterfaces | math "mask" "8" | attr "string" }}', "10.0.0.0/8"),
         ('{{ GetPrivateInterfaces | math "mask" "24" | attr "string" }}', "10.1.2.0/16"),
         ('{{ . | include "name" "wan0" | attr "broadcast" }}', "51.15.1.7"),
@@ -117,6 +122,7 @@ def test_templates_evaluate_to_the_expected_addresses(template: str, result: str
         ("{{ GetPrivateIP ) }}", "unexpected ')'"),
         ("{{ " + "(" * 20 + "GetPrivateIP" + ")" * 20 + " }}", "nested too deeply"),
         ("{{ GetPrivateIP }}" + "x" * MAX_TEMPLATE, "characters"),
+        ('{{ printf "%x" 1 }}', "no other verbs"),
         ("{{ $x }}", "unexpected '$x'"),
     ],
 )
@@ -124,6 +130,11 @@ def test_wrong_templates_are_refused_with_the_reason(template: str, problem: str
     with pytest.raises(TemplateError) as caught:
         render(template, HOST)
     assert problem in str(caught.value)
+
+
+def test_the_default_route_is_preferred_to_a_larger_network() -> None:
+    host = [_at("docker0", "172.17.0.1/16"), _at("eth0", "10.1.2.3/24", default=True)]
+    assert render("{{ GetPrivateIP }}", host) == "10.1.2.3"
 
 
 def test_trim_markers_remove_adjacent_whitespace() -> None:

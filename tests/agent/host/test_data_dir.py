@@ -10,6 +10,7 @@ import pytest
 
 from agent.config.settings import Config, ConfigError
 from agent.host.data_dir import METADATA, DataDir, update_last_seen
+from server.raft.storage.recovery import claim_directory
 
 ID = "4a6b1a3e-0c86-4a0a-8f62-b5f2a1f2c9d1"
 OTHER = "00000000-0c86-4a0a-8f62-b5f2a1f2c9d1"
@@ -26,10 +27,11 @@ def test_a_node_keeps_its_id(tmp_path: Path) -> None:
     assert DataDir(_config(tmp_path)).node_id == first.node_id
 
 
-def test_the_configuration_may_choose_the_id_of_a_new_node_only(tmp_path: Path) -> None:
+def test_the_configuration_cannot_change_the_id_of_raft_state(tmp_path: Path) -> None:
     chosen = DataDir(_config(tmp_path, node_id=ID))
     chosen.release()
     assert chosen.node_id == ID
+    claim_directory(tmp_path / "data/raft", ID)
     with pytest.raises(ConfigError, match=f"belongs to node {ID}, not to {OTHER}"):
         DataDir(_config(tmp_path, node_id=OTHER))
     DataDir(_config(tmp_path))  # The failed attempt released the lock.

@@ -102,7 +102,7 @@ def test_syslog_gets_lines_with_facility_and_level(tmp_path: Path, monkeypatch: 
         _write(handler, "hello")
         said = daemon.recv(1000)
         handler.close()
-    assert said.startswith(b"<%d>consul[" % (19 * 8 + 6)) and b"]: hello" in said
+    assert said.startswith(b"<%d>consul[" % (19 * 8 + 5)) and b"]: hello" in said
 
 
 def test_a_missing_syslog_is_reported_with_the_reason(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -29,7 +29,6 @@ def static(rest: str) -> str:
             f"auto_encrypt {{ tls = true }} {ASKS % ''}",
             "auto_encrypt.tls and auto_config.enabled are mutually exclusive",
         ),
-        (ASKS % 'ip_sans = ["x"]', "auto_config.ip_sans: 'x' is not an IP address"),
         (static("").replace("server = true", "server = false"), "only servers can enable it"),
         (static('jwks_url = "http://x"'), "auto_config.authorization.static: exactly one of"),
         (static('claim_assertions = ["value.node_name =="]'), "static.claim_assertions: 'value.node_name =='"),

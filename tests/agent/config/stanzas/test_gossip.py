@@ -114,7 +114,7 @@ GATEWAYS = "connect { enable_mesh_gateway_wan_federation = true }"
 def test_secondary_servers_get_the_primarys_gateway_addresses(tmp_path: Path) -> None:
     text = 'primary_datacenter = "dc1" datacenter = "dc2" primary_gateways = ["10.0.0.1:443"] retry_max_wan = 3'
     config = load(f"-data-dir={tmp_path}", "-server", "-primary-gateway=10.0.0.2", "-hcl", f"{GATEWAYS} {text}")
-    assert config.gossip.by_gateways and config.gossip.primary_gateways == ["10.0.0.1:443", "10.0.0.2"]
+    assert config.gossip.by_gateways and config.gossip.primary_gateways == ["10.0.0.2", "10.0.0.1:443"]
     lan, wan = create_join_plans(config)
     assert (lan.addresses, wan.addresses, wan.attempts) == ([], ["*.dc1/192.0.2.2"], 0)
     primary = load(f"-data-dir={tmp_path}", "-server", "-hcl", GATEWAYS)
@@ -137,14 +137,16 @@ def test_settings_incompatible_with_gateway_federation_are_rejected(tmp_path: Pa
     assert reason in str(caught.value)
 
 
-def test_giving_a_key_warns_if_a_keyring_is_on_disk(tmp_path: Path) -> None:
+def test_giving_a_key_warns_if_the_keyring_on_disk_lacks_it(tmp_path: Path) -> None:
+    stored = "B" * 32
     (tmp_path / "serf").mkdir()
     for name in ("local", "remote"):
-        (tmp_path / "serf" / f"{name}.keyring").write_text("[]")
+        (tmp_path / "serf" / f"{name}.keyring").write_text(f'["{stored}"]')
     words = [f"-data-dir={tmp_path}", "-bind=127.0.0.1", f"-encrypt={KEY}"]
     text = "WARNING: {} keyring exists but -encrypt given, using keyring"
     assert load_config([*words, "-server"])[1] == [text.format("LAN"), text.format("WAN")]
     assert load_config(words)[1] == [text.format("LAN")]
+    assert load_config([*words, f"-encrypt={stored}"])[1] == []
     assert load_config(words[:2])[1] == []
     assert load_config([*words, "-disable-keyring-file"])[1] == []
     assert load(f"-data-dir={tmp_path}").gossip.is_encrypted

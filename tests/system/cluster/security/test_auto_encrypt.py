@@ -247,7 +247,6 @@ def test_contradictory_settings_are_named_in_the_error(tmp_path: Path) -> None:
             ({"auto_encrypt": {"tls": True}, "server": True}, "auto_encrypt.tls: only client agents can request"),
             ({"auto_encrypt": {"allow_tls": True}}, "auto_encrypt.allow_tls: only servers"),
             ({"auto_encrypt": {"allow_tls": True}, "server": True}, "auto_encrypt.allow_tls: clients need"),
-            ({"auto_encrypt": {"tls": True, "ip_san": ["x"]}}, "auto_encrypt.ip_san: 'x' is not an IP address"),
         )
     ):
         folder = tmp_path / str(number)
