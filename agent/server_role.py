@@ -3,8 +3,6 @@
 import logging
 from collections.abc import Callable
 
-import msgspec
-
 from agent.bootstrap_entries import set_feature_gates, write_entries
 from agent.cluster.join import find_primary_gateways
 from agent.config.settings import Config, RaftLimits
@@ -131,7 +129,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
 
 def _to_snapshot_timing(limits: RaftLimits) -> SnapshotTiming:
     """Convert the limits of Raft's snapshots to a server's settings."""
-    return SnapshotTiming(*msgspec.structs.astuple(limits))
+    return SnapshotTiming(limits.snapshot_interval, limits.snapshot_threshold, limits.trailing_logs)
 
 
 def _extra_tags(config: Config, security: Security) -> dict[str, str]:

@@ -1,0 +1,67 @@
+"""Which certificate an agent presents, and which ones it accepts from servers."""
+
+import shutil
+import ssl
+from pathlib import Path
+
+import pytest
+
+from mesh.identity.agent_ca import CertificateSpec
+from tests.support.certificates import Authority
+from tests.support.process import free_ports
+
+
+@pytest.fixture(scope="module")
+def authority(shared_lab):
+    return Authority(shared_lab.folder / "ca")
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab, authority):
+    """Only a wildcard names it as a server, and its CA is in a subdirectory of `ca_path`."""
+    files = authority.files("server", CertificateSpec("server", "other", dns_names=("*.dc1.consul",)))
+    directory = shared_lab.folder / "trusted/sub"
+    directory.mkdir(parents=True)
+    shutil.copy(files.pop("ca_file"), directory)
+    rpc = {**files, "ca_path": str(directory.parent), "verify_incoming": True, "verify_server_hostname": True}
+    return shared_lab.start_server(
+        tls={"internal_rpc": rpc}, auto_encrypt={"allow_tls": True}, connect={"enabled": False}
+    )
+
+
+def fetch_certificate(agent, port_name):
+    return ssl.get_server_certificate(("127.0.0.1", agent.ports[port_name]), timeout=60)
+
+
+def test_the_certificate_from_auto_encrypt_serves_rpc_and_grpc(shared_lab, server, authority):
+    untrusted = Authority(shared_lab.folder / "other").files("client", CertificateSpec("client"))
+    client = shared_lab.start_client(
+        server,
+        auto_encrypt={"tls": True},
+        tls={"internal_rpc": {**untrusted, "ca_file": authority.ca}},
+        ports={"server": server.ports["server"], "grpc_tls": free_ports(1)[0]},
+    )
+    assert client.put("kv/a", 1)
+    assert fetch_certificate(client, "grpc_tls")
+
+
+def test_servers_with_a_wildcard_certificate_replicate(shared_lab, server):
+    follower = shared_lab.launch(server=True, retry_join=[server.address("serf_lan")], tls=server.settings["tls"])
+    follower.until(lambda: int(follower.get("agent/self")["Stats"]["raft"]["applied_index"]) > 1)
+
+
+def test_a_renewed_certificate_is_loaded_automatically(lab, authority):
+    files = authority.files("https", CertificateSpec("client"))
+    tls = {"defaults": {"key_file": files["key_file"]}, "https": {"cert_file": files["cert_file"]}}
+    agent = lab.launch(auto_reload_config=True, tls=tls, ports={"https": free_ports(1)[0]})
+    agent.until(lambda: "agent running" in agent.log.read_text())
+    authority.files("https", CertificateSpec("client"))
+    agent.until(lambda: fetch_certificate(agent, "https") == Path(files["cert_file"]).read_text())
+
+
+def test_a_reload_with_a_missing_grpc_certificate_changes_nothing(lictor_only, lab):
+    agent = lab.launch(ports={"grpc_tls": free_ports(1)[0]})
+    agent.until(lambda: agent.get("agent/self"))
+    agent.configure(tls={"grpc": {"cert_file": "missing", "key_file": "missing"}}, services=[{"name": "web"}])
+    assert "tls.grpc.cert_file" in agent.send("PUT", "agent/reload").text
+    assert not agent.get("agent/services")

@@ -1,0 +1,151 @@
+"""Unusual settings with which an agent starts, their precedence, and what a reload changes."""
+
+import json
+import signal
+import socket
+import uuid
+
+import pytest
+
+from tests.support.process import free_ports
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, LabAgent, acl_settings
+
+ENTRIES = {"bootstrap": [{"kind": "service-defaults", "name": "web", "protocol": "http"}]}
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server(
+        advertise_addr_ipv6="::1",
+        advertise_addr_wan_ipv4="127.0.0.9",
+        addresses={"grpc": f"unix://{shared_lab.folder}/grpc"},
+        auto_config={"authorization": {"static": {"allow_reuse": True}}},
+        cache={"entry_fetch_rate": -1},
+        config_entries=ENTRIES,
+        discovery_max_stale="-1s",
+        http_config={"allow_write_http_from": [" 127.0.0.0/8 "]},
+        limits={"rpc_handshake_timeout": "0s", "https_handshake_timeout": "0s"},
+        log_json=True,
+        log_rotate_max_files=-2,
+        node_meta={"rack": None},
+        protocol=0,
+        raft_logstore={"disable_log_cache": True},
+        recursors=["localhost:1"],
+        retry_join=[None, '{{ GetInterfaceIP "no-such-interface" }}'],
+        telemetry={"prefix_filter": ["raft"]},
+        tls={"defaults": {"tls_min_version": "TLS_AUTO"}},
+        ui_config={"content_path": ""},
+    )
+
+
+def describe(agent):
+    return agent.until(lambda: agent.get("agent/self"))["DebugConfig"]
+
+
+def test_addresses_of_one_family_are_only_tagged(server):
+    tagged = describe(server)["TaggedAddresses"]
+    assert (tagged["lan"], tagged["lan_ipv6"]) == ("127.0.0.1", "::1")
+    assert (tagged["wan"], tagged["wan_ipv4"]) == ("127.0.0.1", "127.0.0.9")
+
+
+def test_empty_values_are_not_taken_literally(server):
+    assert describe(server)["NodeMeta"] == {"rack": ""}
+    assert describe(server)["UIConfig"]["ContentPath"] == "/ui/"
+
+
+def test_log_json_prints_only_json(server):
+    for record in map(json.loads, server.log.read_text().split("\n")[:-1]):
+        assert record["@timestamp"].partition(".")[2][:6].isdigit()
+
+
+def test_grpc_is_served_at_a_unix_socket(shared_lab, server):
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(60)
+        connection.connect(f"{shared_lab.folder}/grpc")
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0")
+        assert connection.recv(9)[3] == 4  # The type of a SETTINGS frame.
+
+
+def test_limits_of_zero_refuse_no_calls(shared_lab, server):
+    client = shared_lab.start_client(server, limits={"rpc_client_timeout": "0s", "rpc_rate": 100, "rpc_max_burst": 0})
+    assert client.put("kv/a", 1)
+
+
+def test_a_reload_restores_a_bootstrap_entry(server):
+    path = "config/service-defaults/web"
+    server.until(lambda: server.send("GET", path).status == 200)
+    server.call("DELETE", path)
+    server.reload()
+    server.until(lambda: server.send("GET", path).status == 200)
+
+
+def test_a_reload_changes_the_limit_of_values(server):
+    for limit, status in ((3, 413), (1000, 200)):
+        server.reload(limits={"kv_max_value_size": limit})
+        assert server.send("PUT", "kv/large", b"12345").status == status
+
+
+def test_a_reload_allows_and_forbids_script_checks(server):
+    for is_enabled in (True, False):
+        server.reload(enable_script_checks=is_enabled)
+        response = server.send("PUT", "agent/check/register", {"Name": "a", "Args": ["true"], "Interval": "1h"})
+        assert (response.status == 200) == is_enabled
+        server.send("PUT", "agent/check/deregister/a")
+
+
+def test_a_reload_allows_and_forbids_remote_commands(server):
+    marker = server.folder / "executed"
+    server.reload(disable_remote_exec=False)
+    server.until(lambda: server.cli("exec", "-wait=500ms", "touch", str(marker)) and marker.exists())
+    server.reload(disable_remote_exec=True)
+    server.cli("exec", "-wait=500ms", "rm", str(marker))
+    assert marker.exists()
+
+
+def test_a_reload_enables_token_persistence(lab):
+    tokens = {"agent_recovery": MANAGEMENT_TOKEN}
+    agent = lab.launch(acl=acl_settings(tokens))
+    describe(agent)
+    agent.reload(acl=acl_settings(tokens, enable_token_persistence=True))
+    agent.put("agent/token/default", {"Token": "secret"})
+    assert json.loads((agent.folder / "data/acl-tokens.json").read_text()) == {"default": "secret"}
+
+
+def test_the_node_id_is_the_configured_one_or_else_the_stored_one(lab):
+    agent = lab.launch()
+    stored, configured = describe(agent)["NodeID"], str(uuid.uuid4())
+    for settings, expected in (({"disable_host_node_id": False}, stored), ({"node_id": configured}, configured)):
+        agent.stop(signal.SIGKILL)
+        agent.configure(**settings)
+        agent.start()
+        assert describe(agent)["NodeID"] == expected
+
+
+def test_listeners_share_a_port_at_different_addresses(lab):
+    [port] = free_ports(1)
+    assert describe(lab.launch(ports={"http": port, "dns": port}, addresses={"dns": "127.0.0.2"}))["DNSPort"] == port
+
+
+def test_flags_and_linked_files_are_merged(lab):
+    directory, target = lab.folder / "conf", lab.folder / "more.hcl"
+    directory.mkdir()
+    target.write_text('recursors = ["127.0.0.2"]')
+    (directory / "link").symlink_to(target)
+    words = [f"-config-dir={directory}", "-recursor=127.0.0.3", "-node= padded "]
+    agent = LabAgent(lab.folder, words, {"data_dir": str(lab.folder / "data"), "disable_update_check": True})
+    agent.program = (lab.program,)
+    agent.start()
+    lab.callback(agent.stop, signal.SIGKILL)
+    assert describe(agent)["DNSRecursors"] == ["127.0.0.3", "127.0.0.2"]
+    assert describe(agent)["NodeName"] == "padded"
+
+
+def test_a_secondary_datacenter_writes_no_bootstrap_entries(shared_lab, server):
+    secondary = shared_lab.start_server(
+        datacenter="dc2", primary_datacenter="dc1", retry_join_wan=[server.address("serf_wan")]
+    )
+    secondary.until(lambda: secondary.send("GET", "config/service-defaults/web").status == 200)
+    secondary.reload(config_entries={"bootstrap": [{"kind": "service-defaults", "name": "local"}]})
+    secondary.write_entry("service-defaults", "later")
+    secondary.until(lambda: secondary.send("GET", "config/service-defaults/later").status == 200)
+    assert server.send("GET", "config/service-defaults/local").status == 404
