@@ -204,10 +204,15 @@ def _open_workload_api(agent: Agent) -> Callable[[], Awaitable[None]]:
 
 
 async def _open_ports(agent: Agent) -> None:
-    """Listen for HTTP, HTTPS, gRPC, Prometheus and DNS. Raises StartError."""
+    """Listen for DNS, HTTP, HTTPS, gRPC and Prometheus; DNS is first, as clients wait for HTTP. Raises StartError."""
     config = agent.config
     agent.apply_limits(config, https_context(config, agent.tls_manager.credentials))
     ports = config.ports
+    if ports.dns >= 0:
+        try:
+            await agent.dns.start()
+        except OSError as error:
+            raise StartError(_format_port_error(error, "DNS", f"{config.dns_addrs[0]}:{ports.dns}")) from None
 
     async def listen_grpc(address: str, port: int, secure: bool = False) -> None:
         if address.startswith(UNIX):
@@ -233,11 +238,6 @@ async def _open_ports(agent: Agent) -> None:
             await agent.http.metrics_port.listen(config.bind_addr, ports.metrics)
         except OSError as error:
             raise StartError(_format_port_error(error, "metrics", f"{config.bind_addr}:{ports.metrics}")) from None
-    if config.ports.dns >= 0:
-        try:
-            await agent.dns.start()
-        except OSError as error:
-            raise StartError(_format_port_error(error, "DNS", f"{config.dns_addrs[0]}:{config.ports.dns}")) from None
 
 
 def _format_port_error(error: OSError, protocol: str, address: str) -> str:

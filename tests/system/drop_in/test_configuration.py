@@ -149,3 +149,9 @@ def test_a_secondary_datacenter_writes_no_bootstrap_entries(shared_lab, server):
     secondary.write_entry("service-defaults", "later")
     secondary.until(lambda: secondary.send("GET", "config/service-defaults/later").status == 200)
     assert server.send("GET", "config/service-defaults/local").status == 404
+
+
+def test_dns_listens_once_http_responds(lab):
+    agent = lab.launch(addresses={"dns": " ".join(f"127.0.0.{number}" for number in range(1, 41))})
+    agent.until(lambda: agent.get("agent/members"))
+    socket.create_connection(("127.0.0.40", agent.ports["dns"]), timeout=60).close()
