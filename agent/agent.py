@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from agent import config_reload, remote_exec
+from agent.checks.probe import AgentTls, ProbeContext
 from agent.cluster.attachment.driver import Attachment
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
@@ -132,7 +133,7 @@ class Agent:
         self.namespaces = NamespaceSwitch(self.delegate)
         self.namespace_tracker = NamespaceTracker(self.delegate, config.datacenter, data.path)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
-        self.tls_manager = TlsManager(lambda: self.config, self.security, self._use_https)
+        self.tls_manager = TlsManager(lambda: self.config, self.security, self._on_credentials_change)
         self.certificate = self._create_certificate(auto_config) if config.auto_encrypt.tls else None
         self.access = self._create_access()
         self.login_codes = LoginCodes()
@@ -156,6 +157,7 @@ class Agent:
         checks_caller = NamespacedCaller(self.delegate, self._has_namespaces)
         self.registrations = Registrations(config, self.local, data.path, self.node_id, checks_caller, self._reads_http)
         self.checks = self.registrations.checks
+        self._configure_checks()
         defaults_caller = NamespacedCaller(self.delegate, self._has_namespaces)
         self.central_defaults = (
             CentralDefaults(defaults_caller, self.local, config.datacenter, self._has_namespaces)
@@ -420,8 +422,21 @@ class Agent:
         if self.on_demand is not None:
             self.on_demand.configure(self.config)
 
-    def _use_https(self, context: ssl.SSLContext | None) -> None:
-        self.apply_limits(self.config, context)
+    def _on_credentials_change(self, https: ssl.SSLContext | None) -> None:
+        self.apply_limits(self.config, https)
+        self._configure_checks()
+        if self.on_demand is not None:  # Its activator runs checks, too.
+            self.on_demand.configure(self.config)
+
+    def _configure_checks(self) -> None:
+        """Give checks the agent's current certificate and CAs, if that is enabled."""
+        config, files, issued = self.config, self.config.tls.internal_rpc, self.tls_manager.credentials
+        tls = AgentTls(
+            *(files.ca_file, files.ca_path, files.cert_file, files.key_file),
+            *(config.tls.server_name, config.node_name),
+            *(issued.certificate, issued.key, issued.roots + issued.server_roots),
+        )
+        self.checks.tools = ProbeContext(self.checks.tools.limit, tls if config.enable_agent_tls_for_checks else None)
 
     def note_join_failure(self, reason: str) -> None:
         """Record why this agent cannot join its cluster; pass "" once it has joined."""
@@ -494,6 +509,7 @@ class Agent:
         config = self.config
         self.security.rules = rules
         self.apply_limits(config, https)
+        self._configure_checks()
         self.cache.limit = self.dns_cache.limit = config.cache_limit
         self.dns.reload(config)
         self.proxies.update_recursors(_recursor_endpoints(config))

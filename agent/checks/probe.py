@@ -4,6 +4,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from connect_proxy.identity import load_from_memory
 from model.go.durations import SECOND
 from model.structs.catalog import CheckType
 from rpc.contexts import AuthorityError, skip_verification, trusting_context, use_certificate
@@ -29,6 +30,10 @@ class AgentTls:
     key_file: str = ""
     server_name: str = ""
     node_name: str = ""
+    certificate: str = ""
+    """From `auto_encrypt`, as PEM, like `key` and `roots`. It replaces `cert_file`."""
+    key: str = field(default="", repr=False)
+    roots: str = ""
 
 
 @dataclass
@@ -68,9 +73,13 @@ class ProbeContext:
             context = trusting_context(agent_tls.ca_file, agent_tls.ca_path)
         except AuthorityError as error:
             raise OSError(f"{error.key}: {error}") from None
+        if agent_tls.roots:
+            context.load_verify_locations(cadata=agent_tls.roots)
         if skip_verify:
             skip_verification(context)
-        if agent_tls.cert_file:
+        if agent_tls.certificate:
+            load_from_memory(context, agent_tls.certificate, agent_tls.key)
+        elif agent_tls.cert_file:
             use_certificate(context, agent_tls.cert_file, agent_tls.key_file)
         if protocol:
             context.set_alpn_protocols([protocol])

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from agent.checks.alias import DEBOUNCE, AliasContext
-from agent.checks.probe import AgentTls, ProbeContext
+from agent.checks.probe import ProbeContext
 from agent.checks.runner import CheckRunner
 from agent.config.definitions.checks import is_alias
 from agent.config.definitions.services import (
@@ -54,15 +54,6 @@ PAUSED_OUTPUT = "Paused while the service sleeps"
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]{1,63}")
 
 
-def _probe_tools(config: Config) -> ProbeContext:
-    agent_tls, tls = None, config.tls.internal_rpc
-    if config.enable_agent_tls_for_checks:
-        agent_tls = AgentTls(
-            tls.ca_file, tls.ca_path, tls.cert_file, tls.key_file, config.tls.server_name, config.node_name
-        )
-    return ProbeContext(limit=config.check_output_max_size, tls=agent_tls)
-
-
 class Registrations:
     """Services and checks of one agent: `local` holds the rows, `checks` runs what keeps them up to date.
 
@@ -94,9 +85,8 @@ class Registrations:
         self.exposed = ExposedChecks(
             local, ports.expose_min_port, ports.expose_max_port, lambda proxy_id: reads_http(proxy_id) is not False
         )
-        self.checks = CheckRunner(
-            self._on_check_result, surroundings, _probe_tools(config), self._last_output, self.exposed.reroute
-        )
+        tools = ProbeContext(config.check_output_max_size)
+        self.checks = CheckRunner(self._on_check_result, surroundings, tools, self._last_output, self.exposed.reroute)
         self._critical_since: dict[ScopedID, float] = {}
         self._paused: set[ScopedID] = set()
         """Services whose checks pass without running."""
@@ -197,7 +187,7 @@ class Registrations:
         """
         await self.commit(partial(self._plan_files, config))
         self._config = config
-        self.checks.tools = _probe_tools(config)
+        self.checks.tools.limit = config.check_output_max_size
         self.local.output_interval = config.check_update_interval
 
     async def drop_namespace(self, namespace: Stored) -> None:

@@ -1,6 +1,7 @@
 """Which certificate an agent presents, and which ones it accepts from servers."""
 
 import shutil
+import socket
 import ssl
 from pathlib import Path
 
@@ -43,6 +44,27 @@ def test_the_certificate_from_auto_encrypt_serves_rpc_and_grpc(shared_lab, serve
     )
     assert client.put("kv/a", 1)
     assert fetch_certificate(client, "grpc_tls")
+
+
+def test_checks_use_the_certificate_and_the_roots_from_auto_encrypt(shared_lab, server, authority):
+    client = shared_lab.start_client(
+        server,
+        auto_encrypt={"tls": True},
+        enable_agent_tls_for_checks=True,
+        server_name="localhost",
+        tls={"internal_rpc": {"ca_file": authority.ca}},
+        ports={"server": server.ports["server"], "https": free_ports(1)[0]},
+    )
+    client.put("agent/check/register", {"Name": "own", "HTTP": f"https://{client.address('https')}/", "Interval": "1s"})
+    client.until(lambda: client.get("agent/checks")["own"]["Status"] == "passing")
+
+    context = authority.context(authority.files("service", CertificateSpec("client")), True)
+    context.load_verify_locations(cadata=server.get("connect/ca/roots")["Roots"][0]["RootCert"])
+    with context.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as service:
+        service.settimeout(60)
+        client.reload(check={"name": "web", "http": f"https://127.0.0.1:{service.getsockname()[1]}/", "interval": "1s"})
+        with service.accept()[0] as connection:
+            assert "/agent/client/" in dict(connection.getpeercert()["subjectAltName"])["URI"]
 
 
 def test_servers_with_a_wildcard_certificate_replicate(shared_lab, server):
