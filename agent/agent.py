@@ -511,6 +511,7 @@ class Agent:
         self.apply_limits(config, https)
         self._configure_checks()
         self.cache.limit = self.dns_cache.limit = config.cache_limit
+        self.http.configure()
         self.dns.reload(config)
         self.proxies.update_recursors(_recursor_endpoints(config))
         self.telemetry.reload(config.telemetry)

@@ -91,6 +91,9 @@ def merge_reloadable(current: Config, loaded: Config) -> Config:
     changed["acl"] = msgspec.structs.replace(
         current.acl, tokens=loaded.acl.tokens, enable_token_persistence=loaded.acl.enable_token_persistence
     )
+    changed["http"] = msgspec.structs.replace(
+        loaded.http, block_endpoints=current.http.block_endpoints, max_header_bytes=current.http.max_header_bytes
+    )
     changed["ui_settings"] = msgspec.structs.replace(loaded.ui_settings, folder=current.ui_settings.folder)
     return msgspec.structs.replace(current, **changed)
 

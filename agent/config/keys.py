@@ -135,6 +135,10 @@ RELOADABLE: dict[str, tuple[str, ...]] = {
     "enable_debug": ("enable_debug",),
     "enable_local_script_checks": ("enable_local_script_checks",),
     "enable_script_checks": ("enable_script_checks",),
+    "http": (
+        *("http_config.allow_write_http_from", "http_config.allowed_hosts"),
+        *("http_config.response_headers", "http_config.use_cache"),
+    ),
     "kv_max_value_size": ("limits.kv_max_value_size",),
     "leave_on_terminate": ("leave_on_terminate",),
     "limits": (
@@ -152,6 +156,7 @@ RELOADABLE: dict[str, tuple[str, ...]] = {
     "skip_leave_on_interrupt": ("skip_leave_on_interrupt",),
     "telemetry": ("telemetry.filter_default", "telemetry.prefix_filter"),
     "tls": ("tls", "server_name"),
+    "translate_wan_addrs": ("translate_wan_addrs",),
     "txn_max_req_len": ("limits.txn_max_req_len",),
     "ui_settings": (
         *("ui_config.dashboard_url_templates", "ui_config.metrics_provider", "ui_config.metrics_provider_options_json"),

@@ -112,18 +112,21 @@ class HttpServer:
         self._context: ssl.SSLContext | None = None
         self._redirects = missing_slash_paths(ROUTES)
         self._measured = MeasuredRoutes(agent.config.node_name)
-        http = agent.config.http
-        self._blocked = tuple(http.block_endpoints)
-        self._networks = [ipaddress.ip_network(text, strict=False) for text in http.allow_write_http_from]
-        self._headers = dict(http.response_headers)
-        config = agent.config
-        self._other_sites = other_sites(
-            (config.domain, config.alt_domain), (config.node_name, *http.allowed_hosts), http.response_headers
-        )
+        self._blocked = tuple(agent.config.http.block_endpoints)
         self._unavailability = "", 0.0
         """Why there is no server or no leader, and when that cached explanation expires."""
         self._default_policy = agent.config.acl.default_policy
-        if agent.config.translate_wan_addrs:
+        self.configure()
+
+    def configure(self) -> None:
+        """Apply the agent's current settings for requests and responses."""
+        config, http = self._agent.config, self._agent.config.http
+        self._networks = [ipaddress.ip_network(text, strict=False) for text in http.allow_write_http_from]
+        self._headers = dict(http.response_headers)
+        self._other_sites = other_sites(
+            (config.domain, config.alt_domain), (config.node_name, *http.allowed_hosts), http.response_headers
+        )
+        if config.translate_wan_addrs:
             self._headers["X-Consul-Translate-Addresses"] = "true"
 
     async def listen(self, address: str, port: int, secure: bool = False) -> None:

@@ -85,6 +85,21 @@ def test_a_reload_changes_the_limit_of_values(server):
         assert server.send("PUT", "kv/large", b"12345").status == status
 
 
+def test_a_reload_changes_the_headers_of_responses(server):
+    for is_on in (True, False):
+        server.reload(http_config={"response_headers": {"X-On": str(is_on)}}, translate_wan_addrs=is_on)
+        for _ in range(3):  # A repeated request may be answered from a cache.
+            headers = server.send("GET", "catalog/nodes").headers
+            assert (headers["X-On"], "X-Consul-Translate-Addresses" in headers) == (str(is_on), is_on)
+
+
+def test_a_reload_restricts_writes(lab):
+    agent = lab.launch()
+    describe(agent)
+    agent.reload(http_config={"allow_write_http_from": ["127.0.0.9/32"]})
+    assert agent.send("PUT", "agent/service/register", {"Name": "web"}).status == 403
+
+
 def test_a_reload_allows_and_forbids_script_checks(server):
     for is_enabled in (True, False):
         server.reload(enable_script_checks=is_enabled)
