@@ -185,10 +185,20 @@ class Registrations:
 
         Raises DefinitionError, JsonError, StorageError, leaving everything unchanged.
         """
-        await self.commit(partial(self._plan_files, config))
+        await self.commit(partial(self._plan_reload, config))
         self._config = config
         self.checks.tools.limit = config.check_output_max_size
         self.local.output_interval = config.check_update_interval
+
+    def _plan_reload(self, config: Config) -> Change:
+        """Replace the files' definitions, and remove the API's script checks if they are no longer allowed."""
+        change = self._plan_files(config)
+        if not config.enable_script_checks:
+            scripts = {key for key, check in self.local.definitions.items() if check and check.script_args}
+            for key in scripts.difference(self.local.checks_from_files, change.checks, change.removed_checks):
+                log.warning("Removed a script check, as enable_script_checks is not set: check=%s", key)
+                change.removed_checks.append(key)
+        return change
 
     async def drop_namespace(self, namespace: Stored) -> None:
         """Remove what was registered through the API in a deleted namespace. Raises StorageError."""

@@ -105,7 +105,8 @@ def test_a_reload_allows_and_forbids_script_checks(server):
         server.reload(enable_script_checks=is_enabled)
         response = server.send("PUT", "agent/check/register", {"Name": "a", "Args": ["true"], "Interval": "1h"})
         assert (response.status == 200) == is_enabled
-        server.send("PUT", "agent/check/deregister/a")
+    server.reload()  # Consul removes the check only now.
+    assert "a" not in server.get("agent/checks")
 
 
 def test_a_reload_allows_and_forbids_remote_commands(server):
