@@ -27,6 +27,14 @@ def _no_datacenter(address: str) -> str:
     return ""
 
 
+def choose_source(bind: str, is_only_address: bool) -> str:
+    """Return the address to dial from, which firewalls expect to be the bound one; "" lets the system choose.
+
+    `is_only_address`: whether all gossip uses it, too. Otherwise some servers may be unreachable from it.
+    """
+    return bind if bind.startswith("127.") or (is_only_address and bind not in ("0.0.0.0", "::")) else ""
+
+
 class Dialer:
     """Connects to servers according to an agent's rules.
 

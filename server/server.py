@@ -51,7 +51,7 @@ from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.structs.peering import StreamStatus
 from rpc import snapshot_stream
 from rpc.caller import Finish
-from rpc.dial import Dialer
+from rpc.dial import Dialer, choose_source
 from rpc.grpc.server import GrpcServer
 from rpc.listener import MAX_REQUEST, Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
@@ -167,8 +167,10 @@ class Server(GossipPools):
             self.gateway_transport = MeshGatewayTransport(
                 config.datacenter, self.primary_datacenter, config.security, lambda: self.fsm.store
             )
+        pools = (config.lan, config.wan, *config.segments)
+        is_only_address = all(pool is None or pool.bind in ("", config.bind) for pool in pools)
         self.dialer = Dialer(
-            config.bind if config.bind.startswith("127.") else "",
+            choose_source(config.bind, is_only_address),
             config.security,
             self.find_remote_datacenter,
             self.gateway_transport.connect if self.gateway_transport is not None else None,

@@ -43,7 +43,7 @@ from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
 from rpc.caller import Finish
-from rpc.dial import Dialer
+from rpc.dial import Dialer, choose_source
 from rpc.long_poll import OnEnd, OnReply, SubscribingCaller
 from rpc.pool import Pool
 from rpc.replies import Waiter
@@ -110,7 +110,8 @@ class Client(SubscribingCaller):
         self.datacenter = config.datacenter
         self.node_name = config.node_name
         self.router = Router(random.Random())
-        self.dialer = Dialer(config.bind if config.bind.startswith("127.") else "", config.security)
+        is_only_address = config.has_gossip and (config.lan is None or config.lan.bind in ("", config.bind))
+        self.dialer = Dialer(choose_source(config.bind, is_only_address), config.security)
         self.pool = Pool(self.dialer) if config.has_gossip else RelayingPool(self.dialer, self.router)
         self._stale = StaleReads(self.router, self.pool.call, config.hold_timeout, config.remember)
         self.store_reply = self._stale.store_reply

@@ -214,7 +214,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "bind_addr": (
         "0.0.0.0",
         'Address for gossip and RPC. Accepts a template that yields one address, such as `{{ GetInterfaceIP "eth0" '
-        "}}`. `::` includes IPv4; `0.0.0.0` includes IPv6 if an IPv6 address is advertised.",
+        "}}`. `::` includes IPv4; `0.0.0.0` includes IPv6 if an IPv6 address is advertised. Connections to servers "
+        "come from it, unless gossip is off or has another address.",
     ),
     "bootstrap": (False, "Makes this server elect itself at its first start; for a single server only."),
     "bootstrap_expect": (0, "Number of servers to wait for before the first election."),

@@ -3,10 +3,12 @@
 import json
 import signal
 import socket
+import subprocess
 import uuid
 
 import pytest
 
+from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, LabAgent, acl_settings
 
@@ -171,3 +173,12 @@ def test_dns_listens_once_http_responds(lab):
     agent = lab.launch(addresses={"dns": " ".join(f"127.0.0.{number}" for number in range(1, 41))})
     agent.until(lambda: agent.get("agent/members"))
     socket.create_connection(("127.0.0.40", agent.ports["dns"]), timeout=60).close()
+
+
+def test_connections_to_servers_come_from_the_bound_address(lab):
+    with ports_of_its_own():
+        for address in ("10.9.0.1", "10.9.0.2"):
+            subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
+        server = lab.start_server(bind_addr="10.9.0.1")
+        lab.launch(bind_addr="10.9.0.2", retry_join=[f"10.9.0.1:{server.ports['serf_lan']}"]).ready()
+        assert "10.9.0.2:" in subprocess.check_output(["ss", "-tn", "dst", f":{server.ports['server']}"], text=True)
