@@ -318,7 +318,9 @@ class Agent:
         commands = RemoteExec(self.agent_caller.call, config.node_name, config.datacenter)
 
         def run_command(event: Event) -> None:
-            commands.is_allowed = not self.config.disable_remote_exec
+            if self.config.disable_remote_exec:
+                log.info("ignoring a remote command, because disable_remote_exec is set")
+                return
             self.tasks.run("a remote command", commands.handle(event.payload, self.namespaces.named(event.namespace)))
 
         def list_services(namespace: Stored) -> list[tuple[str, list[str]]]:
@@ -432,9 +434,15 @@ class Agent:
         """Give checks the agent's current certificate and CAs, if that is enabled."""
         config, files, issued = self.config, self.config.tls.internal_rpc, self.tls_manager.credentials
         tls = AgentTls(
-            *(files.ca_file, files.ca_path, files.cert_file, files.key_file),
-            *(config.tls.server_name, config.node_name),
-            *(issued.certificate, issued.key, issued.roots + issued.server_roots),
+            ca_file=files.ca_file,
+            ca_path=files.ca_path,
+            cert_file=files.cert_file,
+            key_file=files.key_file,
+            server_name=config.tls.server_name,
+            node_name=config.node_name,
+            certificate=issued.certificate,
+            key=issued.key,
+            roots=issued.roots + issued.server_roots,
         )
         self.checks.tools = ProbeContext(self.checks.tools.limit, tls if config.enable_agent_tls_for_checks else None)
 

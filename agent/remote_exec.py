@@ -108,10 +108,7 @@ def _parse_object(raw: bytes) -> dict[str, Any]:
 class RemoteExec:
     """Runs jobs on this node, if that is `allowed`. `call` sends an RPC to the cluster."""
 
-    def __init__(
-        self, call: Callable[[str, Wire], Awaitable[Any]], node: str, datacenter: str, allowed: bool = True
-    ) -> None:
-        self.is_allowed = allowed
+    def __init__(self, call: Callable[[str, Wire], Awaitable[Any]], node: str, datacenter: str) -> None:
         self._call = call
         self._node = node
         self._datacenter = datacenter
@@ -119,9 +116,6 @@ class RemoteExec:
 
     async def handle(self, payload: bytes, namespace: str = "") -> None:
         """Run the job of an event, whose namespace is given as calls name it; errors are logged."""
-        if not self.is_allowed:
-            log.info("ignoring a remote command, because disable_remote_exec is set")
-            return
         if self._running >= MAX_JOBS:
             log.warning("refused a remote command, too many are running: limit=%d", MAX_JOBS)
             return

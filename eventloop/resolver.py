@@ -44,6 +44,8 @@ async def connection_target(host: str, port: int, source: tuple[str, int] | None
             )
             return {"sock": connection}
         host = addresses[0][4][0]
+    if source is not None and (":" in source[0]) != (":" in host):
+        source = None  # It is of the other family.
     return {"host": host, "port": port, "local_addr": source}
 
 

@@ -122,12 +122,17 @@ def resolve_recursor(text: str) -> str:
     return format_address(str(address[0]), int(port))
 
 
-def find_advertise_address(bind: str, fallback: str = "") -> str:
+def choose_by_family(bind: str, *addresses: str) -> str:
+    """Return the first of some optional addresses whose family a listener at `bind` can serve, or ""."""
+    usable = (address for address in addresses if bind in ANY or (":" in address) == (":" in bind))
+    return next(filter(None, usable), "")
+
+
+def find_advertise_address(bind: str) -> str:
     """Return the address to advertise when `bind` is 0.0.0.0 or ::. Raises ConfigError.
 
     That is the only private IPv4 address or the only public IPv6 address, as in Consul. Without one, it is the source
     address of outgoing connections; without a default route, the only address of the other kind, or else the loopback.
-    A `fallback` replaces these guesses, and the error for several addresses.
     """
     version = 6 if bind == "::" else 4
     addresses = [address for address in _host_addresses() if address.ip.version == version]
@@ -136,8 +141,6 @@ def find_advertise_address(bind: str, fallback: str = "") -> str:
     preferred, other = ("private", private), ("public", public)
     if version == 6:
         preferred, other = other, preferred
-    if fallback and len(preferred[1]) != 1:
-        return fallback
     if only := _only_address(version, *preferred):
         return only
     source = find_source_address(version)

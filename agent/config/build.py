@@ -7,6 +7,7 @@ import socket
 
 from agent.config.addresses import (
     ANY,
+    choose_by_family,
     find_advertise_address,
     parse_address,
     parse_addresses,
@@ -46,7 +47,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
     bind = read.string("bind_addr", "127.0.0.1" if dev else "0.0.0.0")
     bind = parse_address("bind_addr", bind)
     advertise = _find_advertise_address(read, bind)
-    tagged = sections.read_node_addresses(read, advertise)
+    tagged = sections.read_node_addresses(read, advertise, bind)
     clients = parse_addresses("client_addr", read.string("client_addr"), ["127.0.0.1"])
     addresses = read.section("addresses")
     if server:
@@ -170,7 +171,9 @@ def _find_advertise_address(read: SettingsReader, bind: str) -> str:
     """Return the address at which other agents in the datacenter reach this one."""
     keys = ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
     configured, ipv4, ipv6 = (parse_optional_address(key, read.string(key)) for key in keys)
-    address = configured or (find_advertise_address(bind, ipv4 or ipv6) if bind in ANY else bind)
+    address = (
+        configured or choose_by_family(bind, ipv4, ipv6) or (find_advertise_address(bind) if bind in ANY else bind)
+    )
     if address in ANY:
         raise ConfigError("advertise_addr cannot be 0.0.0.0, :: or [::]")
     return address

@@ -127,18 +127,24 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "advertise_addr_ipv4": (
         None,
-        "The tagged address `lan_ipv4`. It also replaces `advertise_addr` if that cannot be detected.",
+        "The tagged address `lan_ipv4`, and the default of `advertise_addr` if `bind_addr` serves that family.",
     ),
     "advertise_addr_ipv6": (
         None,
-        "The tagged address `lan_ipv6`. It also replaces `advertise_addr` if that cannot be detected.",
+        "The tagged address `lan_ipv6`, and the default of `advertise_addr` if `bind_addr` serves that family.",
     ),
     "advertise_addr_wan": (
         Varies("`advertise_addr`"),
         "Address at which other datacenters reach this agent. Accepts a template.",
     ),
-    "advertise_addr_wan_ipv4": (None, "The tagged address `wan_ipv4`."),
-    "advertise_addr_wan_ipv6": (None, "The tagged address `wan_ipv6`."),
+    "advertise_addr_wan_ipv4": (
+        None,
+        "The tagged address `wan_ipv4`, and the default of `advertise_addr_wan` if `bind_addr` serves that family.",
+    ),
+    "advertise_addr_wan_ipv6": (
+        None,
+        "The tagged address `wan_ipv6`, and the default of `advertise_addr_wan` if `bind_addr` serves that family.",
+    ),
     "advertise_reconnect_timeout": (None, "How long other agents remember this client agent after it has failed."),
     "alt_domain": (None, "Second domain for DNS."),
     "audit.enabled": (False, "Records every request to the HTTP API; see [Audit log](audit.md)."),

@@ -168,14 +168,15 @@ def _find_empty_addresses(merged: dict[str, Any], config: Config) -> list[str]:
     return messages
 
 
-def _find_tagged_only(merged: dict[str, Any], config: Config) -> list[str]:
-    """Return a warning for each address of one family that seems meant to replace the advertised address."""
+def _find_implied_addresses(merged: dict[str, Any], config: Config) -> list[str]:
+    """Return a warning for each address of one family that is advertised, although Consul would only tag it."""
     messages = []
-    for scope, key in (("lan", "advertise_addr"), ("wan", "advertise_addr_wan")):
+    defaults = (("lan", "advertise_addr", config.bind_addr), ("wan", "advertise_addr_wan", config.advertise_addr))
+    for scope, key, default in defaults:
         advertised = config.tagged_addresses[scope]
-        family = "ipv6" if ":" in advertised else "ipv4"
-        if not merged.get(key) and config.tagged_addresses[f"{scope}_{family}"] != advertised:
-            messages.append(f"{key}_{family} only sets a tagged address: agents use {advertised} unless {key} is set")
+        family_key = f"{key}_ipv6" if ":" in advertised else f"{key}_ipv4"
+        if merged.get(family_key) and not merged.get(key) and advertised != default:
+            messages.append(f"agents use {advertised} from {family_key}; to only tag it, as in Consul, also set {key}")
     return messages
 
 
@@ -207,7 +208,7 @@ def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
         *_find_incomplete_tls(merged, config),
         *_find_skipped_items(merged),
         *_find_empty_addresses(merged, config),
-        *_find_tagged_only(merged, config),
+        *_find_implied_addresses(merged, config),
         *_find_empty_ranges(config),
         *_find_loopback_fallback(merged, config),
         *_find_disabled_http(merged, config),

@@ -4,7 +4,7 @@ import math
 import re
 from typing import Any
 
-from agent.config.addresses import parse_optional_address
+from agent.config.addresses import choose_by_family, parse_optional_address
 from agent.config.definitions.watch_types import InvalidWatch
 from agent.config.definitions.watches import parse_watch
 from agent.config.settings import (
@@ -241,7 +241,7 @@ def read_watches(read: SettingsReader) -> list[dict[str, Any]]:
     return definitions
 
 
-def read_node_addresses(read: SettingsReader, lan: str) -> dict[str, str]:
+def read_node_addresses(read: SettingsReader, lan: str, bind: str) -> dict[str, str]:
     """Return the node's addresses by "lan", "wan", "lan_ipv4", "lan_ipv6", "wan_ipv4", "wan_ipv6".
 
     Raises ConfigError.
@@ -259,6 +259,7 @@ def read_node_addresses(read: SettingsReader, lan: str) -> dict[str, str]:
     wan = parse_optional_address("advertise_addr_wan", read.string("advertise_addr_wan"))
     if wan in ("0.0.0.0", "::"):
         raise ConfigError("advertise_addr_wan cannot be 0.0.0.0, :: or [::]")
+    wan = wan or choose_by_family(bind, by_family.get("wan_ipv4", ""), by_family.get("wan_ipv6", ""))
     advertised = {"lan": lan, "wan": wan or lan}
     for scope in ("lan", "wan"):
         advertised[f"{scope}_{'ipv6' if ':' in advertised[scope] else 'ipv4'}"] = advertised[scope]

@@ -49,8 +49,7 @@ def test_tagged_addresses_are_set_by_network_and_family(monkeypatch: pytest.Monk
         "lan": "10.0.0.1",
         "lan_ipv4": "10.0.0.1",
         "lan_ipv6": "fd00::1",
-        "wan": "10.0.0.1",
-        "wan_ipv4": "10.0.0.1",
+        "wan": "2a00::1",
         "wan_ipv6": "2a00::1",
         "other": "x",
     }

@@ -20,7 +20,7 @@ def load_warnings(*words: str) -> str:
         ("auto_encrypt { allow_tls = true }", "verify_incoming should be enabled"),
         ('tls { https { key_file = "x" } }', "tls.https has only one of"),
         ("tls { grpc { verify_incoming = true } }", "tls.grpc.verify_incoming has no effect"),
-        ('advertise_addr_wan_ipv4 = "127.0.0.2"', "agents use 127.0.0.1 unless advertise_addr_wan is set"),
+        ('advertise_addr_wan_ipv4 = "127.0.0.2"', "agents use 127.0.0.2 from advertise_addr_wan_ipv4"),
         ("ports { sidecar_min_port = 30000 }", "no port can be assigned"),
     ],
 )

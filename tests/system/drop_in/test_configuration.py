@@ -19,7 +19,7 @@ ENTRIES = {"bootstrap": [{"kind": "service-defaults", "name": "web", "protocol":
 def server(shared_lab):
     return shared_lab.start_server(
         advertise_addr_ipv6="::1",
-        advertise_addr_wan_ipv4="127.0.0.9",
+        advertise_addr_wan_ipv6="::9",
         addresses={"grpc": f"unix://{shared_lab.folder}/grpc"},
         auto_config={"authorization": {"static": {"allow_reuse": True}}},
         cache={"entry_fetch_rate": -1},
@@ -44,10 +44,10 @@ def describe(agent):
     return agent.until(lambda: agent.get("agent/self"))["DebugConfig"]
 
 
-def test_addresses_of_one_family_are_only_tagged(server):
+def test_addresses_of_the_other_family_are_only_tagged(server):
     tagged = describe(server)["TaggedAddresses"]
     assert (tagged["lan"], tagged["lan_ipv6"]) == ("127.0.0.1", "::1")
-    assert (tagged["wan"], tagged["wan_ipv4"]) == ("127.0.0.1", "127.0.0.9")
+    assert (tagged["wan"], tagged["wan_ipv6"]) == ("127.0.0.1", "::9")
 
 
 def test_empty_values_are_not_taken_literally(server):
