@@ -34,7 +34,7 @@ class Response(io.BufferedReader):
 @contextmanager
 def send(
     request: Request,
-    timeout: float,
+    timeout: float | None,
     tls: Tls | None = None,
     socket_path: str = "",
     source: BinaryIO | None = None,
@@ -179,7 +179,7 @@ def _receive(connection: socket.socket, reader: ResponseReader) -> bytes:
     return b""
 
 
-def _dial_socket(path: str, timeout: float) -> socket.socket:
+def _dial_socket(path: str, timeout: float | None) -> socket.socket:
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(timeout)
     try:
@@ -190,7 +190,7 @@ def _dial_socket(path: str, timeout: float) -> socket.socket:
     return connection
 
 
-def _dial(route: Route, timeout: float, tls: Tls | None) -> socket.socket:
+def _dial(route: Route, timeout: float | None, tls: Tls | None) -> socket.socket:
     """Open a connection that is ready for the request. Raises ExchangeError."""
     target, proxy = route.target, route.proxy
     if proxy is not None and proxy.secure and route.is_tunnel:

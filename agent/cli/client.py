@@ -22,13 +22,19 @@ MAX_CREDENTIAL = 1 << 20
 _CANNOT_CONNECT = "Error connecting to Consul agent"
 
 
-def create_client(flags: Flags, timeout: float = TIMEOUT) -> ApiClient:
+def create_client(flags: Flags, timeout: float | None = TIMEOUT) -> ApiClient:
     """Return the client for a command. Raises CommandError for invalid settings.
 
     CONSUL_NAMESPACE applies only to commands that have -namespace; the others are about the whole cluster.
     """
     api = ApiClient(read_api_config(flags.values), timeout)
     return api if "namespace" in flags.values else api.within("")
+
+
+def create_anonymous_client(flags: Flags) -> ApiClient:
+    """Return a client without a token, as a login requires. Its token file may be the one that the login creates."""
+    environment = {**os.environ, "CONSUL_HTTP_TOKEN_FILE": ""}
+    return ApiClient(read_api_config({**flags.values, "token-file": ""}, environment)).with_token("")
 
 
 def read_api_config(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ) -> ApiConfig:

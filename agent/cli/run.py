@@ -35,7 +35,7 @@ def run(words: list[str]) -> int:
     """Run a command; returns its exit code."""
     if words and words[0] in VERSION_FLAGS:
         words = ["version", *words[1:]]
-    if words[:1] == ["help"] and find_command(words[1:])[0]:
+    if words and words[0] in (*HELP_FLAGS, "help") and find_command(words[1:])[0]:
         words = [*words[1:], "-h"]
     if not words or words[0] in (*HELP_FLAGS, "help"):
         is_requested = bool(words) and words[0] != "help"

@@ -2,10 +2,11 @@
 
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from http_client.request import Tls
-from model.go.errors import go_text
+from model.go.errors import go_text, split_address
 from rpc.contexts import AuthorityError, skip_verification, trusting_context, use_certificate
 
 _FALSE_VALUES = ("0", "f", "F", "false", "FALSE", "False")
@@ -27,7 +28,10 @@ def tls_options(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Tls
     )
     if environment.get("CONSUL_HTTP_SSL_VERIFY", "") in _FALSE_VALUES:
         skip_verification(context)
-    return Tls(context, read_option("tls-server-name", "CONSUL_TLS_SERVER_NAME"))
+    server_name = read_option("tls-server-name", "CONSUL_TLS_SERVER_NAME")
+    with suppress(ValueError):  # The port is optional.
+        server_name, _ = split_address(server_name)
+    return Tls(context, server_name)
 
 
 def _load_client_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:

@@ -14,10 +14,12 @@ from http_client.api.protocol import REASON_HEADER, Address, ApiConfig, ApiError
 
 if TYPE_CHECKING:
     from http_client.blocking import Response
+    from http_client.request import Request
     from http_client.response import Head
 
 TIMEOUT = 660.0
 """Seconds without data after which a request fails; longer than the longest blocking query."""
+MAX_REDIRECTS = 10
 
 Observer = Callable[["ApiClient", str, str, Params, int, "Head"], None]
 """Is called with the client, the method, path and parameters of a request, and the status and head of its response."""
@@ -37,7 +39,7 @@ def observe_responses(observer: Observer | None) -> Iterator[None]:
 class ApiClient:
     """Sends each request to the first agent that responds. All requests raise ApiError if none does."""
 
-    def __init__(self, config: ApiConfig, timeout: float = TIMEOUT) -> None:
+    def __init__(self, config: ApiConfig, timeout: float | None = TIMEOUT) -> None:
         self.config = config
         self._timeout = timeout
 
@@ -56,6 +58,10 @@ class ApiClient:
     def within(self, namespace: str) -> ApiClient:
         """Return a client whose requests name another namespace, or none."""
         return ApiClient(self.config._replace(params={**self.config.params, "ns": namespace}), self._timeout)
+
+    def without_stale(self) -> ApiClient:
+        """Return a client that ignores -stale, for reads on which a write depends."""
+        return ApiClient(self.config._replace(params={**self.config.params, "stale": False}), self._timeout)
 
     def get(self, path: str, **params: Any) -> Any:
         return self.call("GET", path, params)
@@ -93,6 +99,8 @@ class ApiClient:
             content = response.read()
         if response.status == 400 and not content and any(letter < " " or letter == "\x7f" for letter in path):
             content = b"a name in a URL must not contain control characters"  # Consul gives no reason either.
+        if 300 <= response.status < 400 and not content:
+            content = f"the redirect to {response.head.get('location')} was not followed".encode()
         return ApiResponse(response.status, content, response.head)
 
     @contextlib.contextmanager
@@ -112,7 +120,6 @@ class ApiClient:
         A body that is a file is sent from its position to its end, and only to the first agent. A write that one agent
         may have received is not sent to another.
         """
-        from http_client.blocking import send
         from http_client.request import SAFE_METHODS
         from http_client.response import ExchangeError
 
@@ -126,9 +133,8 @@ class ApiClient:
         data, source = (body or b"", None) if isinstance(body, bytes | None) else (b"", body)
         for address in config.agents:
             request, may_repeat = config.compose_request(address, method, path, params, data), source is None
-            tls = config.load_tls() if address.scheme == "https" else None
             try:
-                with send(request, self._timeout, tls, address.socket_path, source, on_send=on_send) as response:
+                with self._send(request, address.socket_path, source, on_send) as response:
                     may_repeat = False
                     if reason := response.head.get(REASON_HEADER):
                         refusal = status_error(response.status, response.read())
@@ -144,12 +150,39 @@ class ApiClient:
                     break
         raise failure
 
+    @contextlib.contextmanager
+    def _send(
+        self, request: Request, socket_path: str, source: BinaryIO | None, on_send: Callable[[], None]
+    ) -> Iterator[Response]:
+        """Yield the response after safe redirects, such as the agent's for `a//b`. Raises ExchangeError."""
+        from http_client.blocking import send
+        from http_client.request import follow_redirect, parse_url
+        from http_client.response import ExchangeError
+
+        for _ in range(MAX_REDIRECTS + 1):
+            tls = self.config.load_tls() if parse_url(request.url).secure else None
+            with send(request, self._timeout, tls, socket_path, source, on_send=on_send) as response:
+                redirect = follow_redirect(request, response.head) if source is None else None
+                if redirect is None or not _is_safe_redirect(request, redirect):
+                    yield response
+                    return
+            request = redirect
+        raise ExchangeError(f"stopped after {MAX_REDIRECTS} redirects")
+
     def _describe_failure(self, address: Address, method: str, target: str, problem: str) -> ApiError:
         if problem.startswith("x509: "):
             problem = f"tls: failed to verify certificate: {problem}"
         text = f'{method.capitalize()} "{_display(address)}{target}": {problem}'
         advice = self.config.advise(address, problem)
         return ApiError(f"{text}\n{advice}" if advice else text)
+
+
+def _is_safe_redirect(request: Request, redirect: Request) -> bool:
+    """Return whether a redirect keeps the host, TLS and the method: a write that became a GET would seem to succeed."""
+    from http_client.request import parse_url
+
+    old, new = parse_url(request.url), parse_url(redirect.url)
+    return redirect.method == request.method and new.host == old.host and (new.secure or not old.secure)
 
 
 def _display(address: Address) -> str:

@@ -141,7 +141,7 @@ class ApiConfig(NamedTuple):
 
         headers = [("X-Consul-Token", self.token)] if self.token else []
         if self.login:
-            headers.append(("Authorization", basic_auth(self.login)))
+            headers.append(("Authorization", basic_auth(self.login if ":" in self.login else f"{self.login}:")))
         origin = "http://localhost" if address.scheme == "unix" else str(address)
         return Request(method, origin + self.compose_target(path, params), headers, body)
 
