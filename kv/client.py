@@ -10,6 +10,7 @@ import contextlib
 import json
 import logging
 import math
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
@@ -30,14 +31,22 @@ class LockError(Exception):
     """The lock or semaphore cannot be used as requested; the message gives the reason."""
 
 
+class LockInUse(LockError):
+    """The keys of a lock or semaphore cannot be deleted, because another client holds it."""
+
+
+class _SessionEnded(Exception):
+    """A contender's session has ended while it was waiting."""
+
+
 class KvApi(Protocol):
     """The API calls that locks need. They raise ConnectionError or OSError when no server responds."""
 
     lease: float
     """Seconds after a renewal at which an agent without gossip may lose the last created session; else 0."""
 
-    async def create_session(self, name: str, ttl: str) -> str:
-        """Create a session and return its ID."""
+    async def create_session(self, name: str, ttl: str, behavior: str) -> str:
+        """Create a session and return its ID. `behavior` is what its end does to its keys: release or delete."""
 
     async def renew_session(self, session: str) -> bool:
         """Renew a session's TTL; False when it is gone."""
@@ -77,8 +86,10 @@ class Timing(NamedTuple):
     renew_again: float = 1.0
 
 
-class _SessionLock:
+class _SessionLock(ABC):
     """Base of locks and semaphores: keeps a session alive, and sets an event when the session or the lock is lost."""
+
+    _SESSION_BEHAVIOR = "release"
 
     def __init__(self, api: KvApi, name: str, ttl: str, timing: Timing) -> None:
         self._api = api
@@ -93,12 +104,51 @@ class _SessionLock:
         self.expires_at = 0.0
         """The event loop's time at which the lock counts as lost, unless its session is renewed before."""
 
+    async def acquire(self, timeout: float | None = None) -> bool:
+        """Acquire the lock; False when it did not become free within `timeout` seconds.
+
+        A free lock is acquired however short the timeout is. A session that ends during the wait is replaced.
+        Raises LockError when the key is used for something else, or for a semaphore with another limit.
+        """
+        clock = asyncio.get_running_loop().time
+        deadline = None if timeout is None else clock() + timeout
+        while True:
+            await self._start_session()
+            try:
+                await self._contend(deadline)
+                await self._start_lease()
+            except _SessionEnded:
+                await self._end_session()
+                if deadline is not None and clock() >= deadline:
+                    return False
+            except TimeoutError:
+                await self._end_session()
+                return False
+            except BaseException:
+                await self._end_session()
+                raise
+            else:
+                self._tasks.run("watching a lock", self._watch_ownership())
+                return True
+
+    @abstractmethod
+    async def _contend(self, deadline: float | None) -> None:
+        """Return once the session holds the lock. Raises _SessionEnded, and TimeoutError at the loop's `deadline`."""
+
+    @abstractmethod
+    def _ownership(self) -> AsyncIterator[bool]:
+        """Yield whether the session holds the lock, whenever that may have changed."""
+
+    @property
+    def _has_expired(self) -> bool:
+        return self.lost.is_set() or asyncio.get_running_loop().time() >= self.expires_at
+
     async def _start_session(self) -> None:
         if self._session:
             raise LockError("the lock is already held")
         loop = asyncio.get_running_loop()
         renewed_at = loop.time()
-        self._session = await self._api.create_session(self._name, self._ttl)
+        self._session = await self._api.create_session(self._name, self._ttl, self._SESSION_BEHAVIOR)
         self.lost = asyncio.Event()
         self._start_renewals(renewed_at)
 
@@ -119,9 +169,6 @@ class _SessionLock:
         ttl = min(parse_duration(self._ttl) / SECOND, lease)
         self.expires_at = renewed_at + ttl
         self._renewals = self._tasks.run("renewing a session", self._keep_alive(self._session, ttl, lease))
-
-    def _start_watching(self, ownership: AsyncIterator[bool]) -> None:
-        self._tasks.run("watching a lock", self._watch_ownership(ownership))
 
     async def _keep_alive(self, session: str, ttl: float, lease: float) -> None:
         """Keep renewing the session.
@@ -147,9 +194,9 @@ class _SessionLock:
                         pause = min(self._timing.renew_again, interval)
         self.lost.set()
 
-    async def _watch_ownership(self, ownership: AsyncIterator[bool]) -> None:
+    async def _watch_ownership(self) -> None:
         try:
-            async for held in ownership:
+            async for held in self._ownership():
                 if not held:
                     break
         except (OSError, LockError) as error:
@@ -189,43 +236,36 @@ class Lock(_SessionLock):
         self.value = value or b""
         self._inherits_value = value is None
 
-    async def acquire(self, timeout: float | None = None) -> bool:
-        """Wait for the lock, for at most `timeout` seconds; False when it was not free.
-
-        Raises LockError when the key is used for something else.
-        """
-        await self._start_session()
-        try:
-            async with asyncio.timeout(timeout):
-                await self._contend()
-            await self._start_lease()
-        except TimeoutError:
-            await self._end_session()
-            return False
-        except BaseException:
-            await self._end_session()
-            raise
-        self._start_watching(self._ownership())
-        return True
-
-    async def _contend(self) -> None:
-        index = 0
+    async def _contend(self, deadline: float | None) -> None:
+        entry, index = await self._api.get(self.key)
         while True:
-            entry, index = await self._api.get(self.key, index, self._timing.wait)
             if entry is not None and entry.flags != LOCK_FLAG:
                 raise LockError("Existing key does not match lock use")
             if entry is not None and entry.session and entry.session != self._session:
+                async with asyncio.timeout_at(deadline):
+                    entry, index = await self._api.get(self.key, index, self._timing.wait)
                 continue
             if self._inherits_value:
                 self.value = (entry.value if entry is not None else None) or b""
-            if await self._api.acquire(self.key, self.value, LOCK_FLAG, self._session):
+            if await self._acquire_key():
                 return
             # The key is free, so its lock delay is still running; or another client was faster, which the next read
             # will show.
             entry, index = await self._api.get(self.key)
             if entry is None or not entry.session:
-                await asyncio.sleep(self._timing.retry)
-                index = 0
+                async with asyncio.timeout_at(deadline):
+                    await asyncio.sleep(self._timing.retry)
+                entry, index = await self._api.get(self.key)
+
+    async def _acquire_key(self) -> bool:
+        if self._has_expired:
+            raise _SessionEnded
+        try:
+            return await self._api.acquire(self.key, self.value, LOCK_FLAG, self._session)
+        except OSError:
+            if await self._api.renew_session(self._session):
+                raise
+            raise _SessionEnded from None
 
     async def _ownership(self) -> AsyncIterator[bool]:
         index = 0
@@ -255,11 +295,21 @@ class Lock(_SessionLock):
         if entry.flags != LOCK_FLAG:
             raise LockError("Existing key does not match lock use")
         if entry.session or not await self._api.delete_cas(self.key, entry.modify_index):
-            raise LockError("Lock in use")
+            raise LockInUse("Lock in use")
+
+
+class _Slots(NamedTuple):
+    """The content of a semaphore's `.lock` key, without the holders whose sessions have ended."""
+
+    limit: int
+    holders: set[str]
+    modify_index: int
 
 
 class Semaphore(_SessionLock):
     """At most `limit` holders under one prefix; all clients must agree on the limit."""
+
+    _SESSION_BEHAVIOR = "delete"  # Otherwise each contender that crashes would leave its key behind.
 
     def __init__(
         self,
@@ -274,101 +324,74 @@ class Semaphore(_SessionLock):
         super().__init__(api, name or "Consul API Semaphore", ttl, timing)
         if limit < 1:
             raise LockError("semaphore limit must be positive")
-        self.prefix = prefix.rstrip("/")
-        self.key = f"{self.prefix}/{SEMAPHORE_KEY}"
+        self._folder = prefix and prefix.rstrip("/") + "/"
+        self.key = self._folder + SEMAPHORE_KEY
         self._limit = limit
         self._value = value
 
-    async def acquire(self, timeout: float | None = None) -> bool:
-        """Wait for a slot, for at most `timeout` seconds; False when there was none.
-
-        Raises LockError when the key is used for something else, or by others with another limit.
-        """
-        await self._start_session()
-        try:
-            async with asyncio.timeout(timeout):
-                await self._contend()
-            await self._start_lease()
-        except TimeoutError:
-            await self._leave()
-            return False
-        except BaseException:
-            await self._leave()
-            raise
-        self._start_watching(self._ownership())
-        return True
-
-    async def _contend(self) -> None:
-        contender = f"{self.prefix}/{self._session}"
-        if not await self._api.acquire(contender, self._value, SEMAPHORE_FLAG, self._session):
+    async def _contend(self, deadline: float | None) -> None:
+        if not await self._api.acquire(self._folder + self._session, self._value, SEMAPHORE_FLAG, self._session):
             raise LockError("failed to make contender entry")
-        index = 0
+        entries, index = await self._api.list(self._folder)
         while True:
-            entries, index = await self._api.list(f"{self.prefix}/", index, self._timing.wait)
-            holders, modify_index = self._live_holders(entries)
-            if len(holders) >= self._limit:
-                continue
-            holders = sorted({*holders, self._session})
-            if await self._api.cas(self.key, self._encode_holders(holders), SEMAPHORE_FLAG, modify_index):
+            slots = self._parse_slots(entries)
+            if slots.limit != self._limit:
+                raise LockError(f"semaphore limit conflict (lock: {slots.limit}, local: {self._limit})")
+            if self._has_expired or all(entry.session != self._session for entry in entries):
+                raise _SessionEnded
+            if len(slots.holders) >= self._limit:
+                async with asyncio.timeout_at(deadline):
+                    entries, index = await self._api.list(self._folder, index, self._timing.wait)
+            elif await self._write_holders(slots, slots.holders | {self._session}):
                 return
-            index = 0
+            else:
+                entries, index = await self._api.list(self._folder)
 
-    def _live_holders(self, entries: list[DirEntry]) -> tuple[list[str], int]:
-        """Return the holders with a live session, and the modify index of the key that lists them."""
+    def _parse_slots(self, entries: list[DirEntry]) -> _Slots:
         lock = next((entry for entry in entries if entry.key == self.key), None)
         if lock is None:
-            return [], 0
+            return _Slots(self._limit, set(), 0)
         if lock.flags != SEMAPHORE_FLAG:
             raise LockError("Existing key does not match semaphore use")
-        limit, holders = parse_holders(lock.value or b"")
-        if limit != self._limit:
-            raise LockError(f"semaphore limit conflict (lock: {limit}, local: {self._limit})")
+        limit, holders = parse_holders(lock.value) if lock.value else (self._limit, [])
         alive = {entry.session for entry in entries if entry.session}
-        return [holder for holder in holders if holder in alive], lock.modify_index
+        return _Slots(limit, alive.intersection(holders), lock.modify_index)
 
-    def _encode_holders(self, holders: list[str]) -> bytes:
-        return json.dumps({"Limit": self._limit, "Holders": dict.fromkeys(holders, True)}).encode()
+    async def _write_holders(self, slots: _Slots, holders: set[str]) -> bool:
+        """Replace the holders; False if the key has changed since `slots` was read."""
+        value = json.dumps({"Limit": slots.limit, "Holders": dict.fromkeys(sorted(holders), True)}).encode()
+        return await self._api.cas(self.key, value, SEMAPHORE_FLAG, slots.modify_index)
 
     async def _ownership(self) -> AsyncIterator[bool]:
         index = 0
         while True:
-            entries, index = await self._api.list(f"{self.prefix}/", index, self._timing.wait)
-            yield self._session in self._live_holders(entries)[0]
+            entries, index = await self._api.list(self._folder, index, self._timing.wait)
+            yield self._session in self._parse_slots(entries).holders
 
     async def release(self) -> None:
-        """Release the slot. Raises LockError when none is held."""
-        if not self._session:
-            raise LockError("Semaphore not held")
-        await self._leave()
-
-    async def _leave(self) -> None:
+        """Release the slot. Raises LockError when none is held, or the request is refused."""
         session = self._session
+        if not session:
+            raise LockError("Semaphore not held")
         self._tasks.cancel()
         try:
             while True:
-                entries, _ = await self._api.list(f"{self.prefix}/")
-                holders, modify_index = self._live_holders(entries)
-                if session not in holders:
+                entries, _ = await self._api.list(self._folder)
+                slots = self._parse_slots(entries)
+                if session not in slots.holders or await self._write_holders(slots, slots.holders - {session}):
                     break
-                remaining = [holder for holder in holders if holder != session]
-                if await self._api.cas(self.key, self._encode_holders(remaining), SEMAPHORE_FLAG, modify_index):
-                    break
-            contender = next((entry for entry in entries if entry.key == f"{self.prefix}/{session}"), None)
+            contender = next((entry for entry in entries if entry.key == self._folder + session), None)
             if contender is not None:
                 await self._api.delete_cas(contender.key, contender.modify_index)
-        except LockError as error:
-            log.warning("cannot release the semaphore slot: error=%s", error)
         finally:
             await self._end_session()
 
     async def destroy(self) -> None:
         """Delete the `.lock` key if all slots are free. Raises LockError when one is held."""
-        entries, _ = await self._api.list(f"{self.prefix}/")
-        if not any(entry.key == self.key for entry in entries):
-            return
-        holders, modify_index = self._live_holders(entries)
-        if holders or not await self._api.delete_cas(self.key, modify_index):
-            raise LockError("Semaphore in use")
+        entries, _ = await self._api.list(self._folder)
+        slots = self._parse_slots(entries)
+        if slots.holders or (slots.modify_index and not await self._api.delete_cas(self.key, slots.modify_index)):
+            raise LockInUse("Semaphore in use")
 
 
 def parse_holders(value: bytes) -> tuple[int, list[str]]:

@@ -42,24 +42,25 @@ class HttpKv:
         raise (OSError if response.status >= 500 else LockError)(str(status_error(response.status, response.body)))
 
     async def _watch(self, path: str, params: dict[str, Any], index: int, wait: float) -> tuple[list[DirEntry], int]:
-        params = {**params, **blocking_params(index, f"{max(1, int(wait * 1000))}ms")}
+        blocking = blocking_params(index, f"{max(1, int(wait * 1000))}ms")
         failures = 0
         while True:
             try:
-                response = await self._request("GET", path, params, allow_missing=True)
+                response = await self._request("GET", path, {**params, **blocking}, allow_missing=True)
                 break
             except OSError:
                 failures += 1
-                if not index or failures > self._retries:
+                if not wait or failures > self._retries:
                     raise
+                blocking = {}  # A retry returns at once, so that the failures of separate outages do not add up.
                 await asyncio.sleep(RETRY_INTERVAL)
         return [from_json(DirEntry, row, unknown="ignore") for row in _decode(response) or ()], response.next_index(
             index
         )
 
-    async def create_session(self, name: str, ttl: str) -> str:
+    async def create_session(self, name: str, ttl: str, behavior: str) -> str:
         """Create a session and return its ID."""
-        body = json.dumps({"Name": name, "TTL": ttl}).encode()
+        body = json.dumps({"Name": name, "TTL": ttl, "Behavior": behavior}).encode()
         response = await self._request("PUT", "/v1/session/create", {}, body)
         lease = response.head.get(LEASE_HEADER) or ""
         self.lease = float(lease) if lease.isdecimal() else 0.0

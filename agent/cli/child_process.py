@@ -36,6 +36,14 @@ def extend_environment(extra: Mapping[str, str]) -> dict[str, str]:
     return {**os.environ, **extra}
 
 
+def describe_exit(code: int) -> str:
+    """Return Go's text for the `returncode` of a process: `exit status 3`, or `signal: killed`."""
+    if code >= 0:
+        return f"exit status {code}"
+    name = (signal.strsignal(-code) or str(-code)).partition(":")[0]  # macOS appends the number.
+    return f"signal: {name.lower()}"
+
+
 def has_terminal() -> bool:
     """Return whether this process has a controlling terminal."""
     try:

@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
 from typing import Self
 
 from agent.cli.process_tree import ProcessTree
@@ -38,6 +37,8 @@ class Watchdog:
         self._pipe = self._process.stdin
         os.set_blocking(self._pipe.fileno(), False)
         self._terminate_at: float | None = None
+        self.has_exited = False
+        """Whether a message could not be sent to the watchdog. It also ends with the command's process group."""
         self._tree = tree
         tree.group = tree.watchdog = self._process.pid
 
@@ -67,8 +68,10 @@ class Watchdog:
             self._terminate_at = terminate_at
 
     def _send(self, line: str) -> None:
-        with suppress(BrokenPipeError):  # The watchdog ends with the command's process group.
+        try:
             self._pipe.write(f"{line}\n".encode())
+        except BrokenPipeError:
+            self.has_exited = True
 
 
 def _watch(variable: str) -> None:

@@ -21,8 +21,9 @@ class Api:
         self.server = server
         self.lease = 0.0
 
-    async def create_session(self, name: str, ttl: str) -> str:
-        made: str = await self.server.call("Session.Apply", op="create", session=Session(node="n1", name=name, ttl=ttl))
+    async def create_session(self, name: str, ttl: str, behavior: str) -> str:
+        session = Session(node="n1", name=name, ttl=ttl, behavior=behavior)
+        made: str = await self.server.call("Session.Apply", op="create", session=session)
         return made
 
     async def renew_session(self, session: str) -> bool:

@@ -204,8 +204,8 @@ class Holder:
         ]
         return entries, seen.response.index
 
-    async def create_session(self, name: str, ttl: str) -> str:
-        session = Session("n0", behavior="release" if self._limit == 1 else "delete", ttl=self.TTL)
+    async def create_session(self, name: str, ttl: str, behavior: str) -> str:
+        session = Session("n0", behavior=behavior, ttl=self.TTL)
         if self._limit == 1 and self._clients.dice.random() < 0.5:
             session = Session(self._agent.name, ("serfHealth",), lock_delay=self.TTL, ttl=self.TTL)
         return str(await self._write(writes.create_session(session, name)))

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import posixpath
 import sys
 import time
 from collections.abc import Callable
@@ -57,6 +58,11 @@ def fits_path(key: str) -> bool:
     *folders, name = key.split("/")
     has_controls = any(character < " " or character == "\x7f" for character in key)
     return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
+
+
+def clean_folder(prefix: str) -> str:
+    """Return a prefix as a URL can name it: without `.` and `..`, and without repeated, leading or final slashes."""
+    return posixpath.normpath(f"/{prefix}").strip("/")
 
 
 def encode_transaction(operation: dict[str, Any]) -> bytes:
@@ -137,7 +143,8 @@ def get(flags: Flags) -> int:
         if flags["at"]:
             return fail("Error! Only one of -at and -keys can be given")
         if flags["recurse"] and flags["detailed"] and not is_json:
-            _write_values(b"\n".join(map(_format_metadata, query_keys(api, key, {"recurse": True}) or [])))
+            pairs = query_keys(api, key, {"recurse": True}) or []
+            _write_values(b"\n".join(_format_metadata(pair) + b"\n" for pair in pairs))
             return 0
         separator = "" if flags["recurse"] else flags["separator"]
         names = query_keys(api, key, {"keys": True, "separator": separator}) or []
@@ -210,7 +217,7 @@ def put(flags: Flags) -> int:
     success, failure = "Data written to", f"Did not write to {key}"
     if flags["cas"]:
         params["cas"] = str(flags["modify-index"])
-        failure = f"Did not write to {key}: CAS failed"
+        failure += ": CAS failed" if flags["modify-index"] else ": CAS performed with index=0 and key already exists."
     elif flags["acquire"]:
         params["acquire"] = flags["session"]
         success, failure = "Lock acquired on", "Did not acquire lock"

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+import posixpath
 import signal
 import sys
 import time
@@ -12,8 +13,9 @@ from contextlib import suppress
 from types import FrameType
 
 from agent.cli.async_kv import HttpKv
-from agent.cli.child_process import build_command, extend_environment, has_terminal
+from agent.cli.child_process import build_command, describe_exit, extend_environment, has_terminal
 from agent.cli.client import create_client
+from agent.cli.commands.kv.keys import clean_folder
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.process_tree import KILL_AFTER, ProcessTree
@@ -22,7 +24,7 @@ from eventloop.tasks import Tasks, race
 from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
-from kv.client import Lock, LockError, Semaphore
+from kv.client import SEMAPHORE_KEY, Lock, LockError, LockInUse, Semaphore
 from model.go.durations import SECOND
 from model.go.errors import go_text
 from model.membership import FAILURE_TIMEOUT, SESSION_LEASE
@@ -40,6 +42,9 @@ WATCHDOG_DELAY = 0.5
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
+_ABORT_SIGNALS = (signal.SIGHUP, signal.SIGQUIT)
+"""They stop the command as SIGTERM does, but the exit code is 128 plus their number."""
+_WATCHDOG_EXITED = b"Warning: the watchdog has exited; if lictor is killed or suspended now, the command runs on\n"
 
 
 def lock(flags: Flags) -> int:
@@ -54,7 +59,7 @@ def lock(flags: Flags) -> int:
         return fail("Number for 'monitor-retry' must be >= 0")
     if flags["try"] and flags["timeout"]:
         return fail("Only one of -timeout and -try can be given: they mean the same")
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     try:
         api.get("/v1/status/leader")
     except ApiError as error:
@@ -73,16 +78,19 @@ class _LockedCommand:
     def __init__(self, flags: Flags, agent: ApiClient) -> None:
         self._flags = flags
         prefix, *self._words = flags.arguments
-        prefix = prefix.strip("/")
+        prefix = prefix.removeprefix("/")
         command_line = " ".join(self._words)
         name = flags["name"] or f"Consul lock for '{command_line}' at '{prefix}'"
         self._api = api = HttpKv(agent, flags["monitor-retry"])
         self._lock: Lock | Semaphore
         if flags["n"] == 1:
-            self._lock = Lock(api, f"{prefix}/.lock", name=name)
+            self._lock = Lock(api, posixpath.join(clean_folder(prefix), SEMAPHORE_KEY), name=name)
+            self._print_verbose(f"Setting up lock at path: {self._lock.key}")
         else:
-            self._lock = Semaphore(api, prefix, flags["n"], name=name)
+            self._lock = Semaphore(api, clean_folder(prefix), flags["n"], name=name)
+            self._print_verbose(f"Setting up semaphore (limit {flags['n']}) at prefix: {prefix}")
         self._stop = asyncio.Event()
+        self._stop_signal = 0
         self._tree = ProcessTree()
         self._watchdog: Watchdog
         self._kill_at = math.inf
@@ -95,8 +103,9 @@ class _LockedCommand:
     async def run(self) -> int:
         """Acquire the lock, run the command, release the lock. Raises LockError, OSError."""
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._stop.set)
+        abort_signals = [number for number in _ABORT_SIGNALS if signal.getsignal(number) != signal.SIG_IGN]  # nohup
+        for number in (signal.SIGINT, signal.SIGTERM, *abort_signals):
+            loop.add_signal_handler(number, self._request_stop, number)
         self._print_verbose("Attempting lock acquisition")
         limit = (self._flags["try"] or self._flags["timeout"]) / SECOND or None
         if not await race(self._lock.acquire(limit), self._wait_for_stop()):
@@ -106,9 +115,17 @@ class _LockedCommand:
                 self._set_deadlines()
                 async with Tasks() as tasks:
                     tasks.start(self._send_heartbeats())
-                    return await self._run_child()
+                    tasks.start(self._report_watchdog_exit())
+                    code = await self._run_child()
         finally:
-            await self._release_lock()
+            is_released = await self._release_lock()
+        if self._stop_signal in _ABORT_SIGNALS:
+            return 128 + self._stop_signal
+        return code if is_released else 1
+
+    def _request_stop(self, number: int) -> None:
+        self._stop_signal = self._stop_signal or number
+        self._stop.set()
 
     async def _wait_for_stop(self) -> bool:
         await self._stop.wait()
@@ -128,6 +145,14 @@ class _LockedCommand:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
             self._set_deadlines()
 
+    async def _report_watchdog_exit(self) -> None:
+        while self._kill_at == math.inf and not self._is_lost:
+            if self._watchdog.has_exited:
+                with suppress(OSError):  # In a thread, because a full pipe must not stop the renewals.
+                    await run_detached(lambda: os.write(sys.stderr.fileno(), _WATCHDOG_EXITED))
+                return
+            await asyncio.sleep(HEARTBEAT_INTERVAL)
+
     def _set_deadlines(self) -> None:
         """Tell the watchdog when the command must end, should this be the last heartbeat."""
         lost_at = min(self._lock.expires_at, time.monotonic() + STALL_TIMEOUT)
@@ -137,11 +162,10 @@ class _LockedCommand:
 
     async def _run_child(self) -> int:
         flags, tree = self._flags, self._tree
-        # A command that reads the terminal must stay in our process group, or the terminal would stop it.
-        shares_group = flags["pass-stdin"] and has_terminal()
-        if not shares_group:
-            _forward_suspension(tree)
+        _forward_suspension(tree)
         self._print_verbose("Starting handler")
+        if flags["pass-stdin"]:
+            self._print_verbose("Stdin passed to handler process")
         if self._is_lost:
             raise LockError("the session has ended")
         try:
@@ -149,7 +173,8 @@ class _LockedCommand:
                 *build_command(self._words, flags["shell"]),
                 stdin=None if flags["pass-stdin"] else DEVNULL,
                 env=extend_environment({"CONSUL_LOCK_HELD": "true", tree.variable: "true"}),
-                process_group=None if shares_group else tree.group,
+                # The terminal would stop a command that prompts from another process group, as ssh and sudo may.
+                process_group=None if has_terminal() else tree.group,
             )
         except OSError as error:
             print(f"Error starting handler: {go_text(error, 'fork/exec')}", file=sys.stderr)
@@ -160,16 +185,15 @@ class _LockedCommand:
 
     async def _wait_for_child(self, child: Process) -> int:
         """Wait until the command has exited, or end it when the lock is lost or a signal arrives."""
-        async with Tasks() as tasks:
-            if has_terminal() and not self._flags["pass-stdin"]:
-                tasks.start(_report_wait_for_terminal(child))
-            await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
+        await race(child.wait(), self._lock.lost.wait(), self._stop.wait())
         if self._is_lost:
             self._kill_within(self._grace_period)
             await self._terminate(child, lambda: print("Lock lost, killing child", file=sys.stderr))
             return 1
         has_exited = child.returncode is not None
         if self._stop.is_set():  # Ctrl-C may have ended the command already, but not its background jobs.
+            if self._stop_signal == signal.SIGINT:
+                self._tree.send_signal(signal.SIGINT)
             await self._terminate(child, lambda: self._print_verbose("Shutdown triggered, killing child"))
         if has_exited:
             return self._report_exit(child)
@@ -201,33 +225,27 @@ class _LockedCommand:
     def _report_exit(self, child: Process) -> int:
         code = child.returncode or 0
         if code:
-            print(f"Error running handler: exit status {code}", file=sys.stderr)
+            print(f"Error running handler: {describe_exit(code)}", file=sys.stderr)
+        self._print_verbose("Child terminated, releasing lock")
         return CHILD_FAILED_EXIT_CODE if code and self._flags["child-exit-code"] else 0
 
-    async def _release_lock(self) -> None:
-        """Release the lock, and delete its keys unless others use them."""
+    async def _release_lock(self) -> bool:
+        """Release the lock, and delete its keys unless others use them; returns False after reporting an error."""
+        step = "release"
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT):
                 await self._lock.release()
+                step = "cleanup"
                 await self._lock.destroy()
-        except TimeoutError:
-            print("Lock release failed: the agent is not responding", file=sys.stderr)
-        except LockError as error:
-            self._print_verbose(f"Cleanup aborted: {error}")
-        except OSError as error:
-            print(f"Lock release failed: {go_text(error)}", file=sys.stderr)
-
-
-async def _report_wait_for_terminal(child: Process) -> None:
-    """Say so when the terminal stops a command that uses it from outside its foreground process group."""
-    if not hasattr(os, "waitid"):  # On macOS, before Python 3.13.
-        return
-    with suppress(ChildProcessError):
-        while True:
-            await asyncio.sleep(HEARTBEAT_INTERVAL)
-            stop = os.waitid(os.P_PID, child.pid, os.WSTOPPED | os.WNOHANG)  # noqa: ASYNC222 (does not block)
-            if stop is not None and stop.si_status in (signal.SIGTTIN, signal.SIGTTOU):
-                print("The command is stopped: it needs -pass-stdin to use the terminal", file=sys.stderr)
+        except LockInUse:
+            self._print_verbose("Cleanup aborted, lock in use")
+        except (LockError, OSError) as error:
+            reason = "the agent is not responding" if isinstance(error, TimeoutError) else go_text(error)
+            print(f"Lock {step} failed: {reason}", file=sys.stderr)
+            return False
+        else:
+            self._print_verbose("Cleanup succeeded")
+        return True
 
 
 def _forward_suspension(tree: ProcessTree) -> None:

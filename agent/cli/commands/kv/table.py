@@ -203,14 +203,14 @@ It changes one key at a time, and stops if a key is modified concurrently.
                 "monitor-retry",
                 "Retries, a second apart, if the servers fail while the lock is held. More retries survive longer"
                 " outages, but take longer to notice a lost lock.",
-                "count",
+                "int",
                 3,
             ),
             Flag("n", "Maximum number of concurrent holders; must be the same for all users of a prefix.", "int", 1),
             Flag("name", "Name of the session. By default, it contains the command."),
-            Flag("pass-stdin", "Pass standard input to the command, and let it read the terminal.", "bool", False),
+            Flag("pass-stdin", "Pass standard input to the command.", "bool", False),
             Flag("shell", "Run the command in a shell ($SHELL or /bin/sh).", "bool", True),
-            Flag("timeout", "How long to wait for the lock; 0: forever.", "duration", 0),
+            Flag("timeout", "How long to wait while others hold the lock; 0: forever.", "duration", 0),
             Flag("try", "Deprecated alias of -timeout.", "duration", None),
             Flag("verbose", "Print details.", "bool", False),
         ),
@@ -221,6 +221,7 @@ without the lock.
 
 If the lock is lost, or you stop lictor, the command and the processes that it started, except for daemons (setsid), get
 SIGTERM and 5 seconds later SIGKILL. At an agent without gossip, a lost lock leaves them 2 seconds.
+A SIGINT (Ctrl-C) is passed on to them first.
 If lictor is suspended (Ctrl-Z) for more than 7 seconds, the lock may count as lost.
 
     $ lictor lock jobs/backup ./backup.sh

@@ -2,7 +2,6 @@
 
 import json
 import math
-import posixpath
 import re
 import sys
 import time
@@ -11,6 +10,7 @@ from typing import Any
 from agent.cli.client import create_client
 from agent.cli.commands.kv.batches import Entry, Import
 from agent.cli.commands.kv.keys import (
+    clean_folder,
     encode_transaction,
     fits_path,
     parse_key,
@@ -91,7 +91,7 @@ def _add_prefix(prefix: str, entries: list[Entry]) -> list[Entry]:
 
     Raises CommandError if two keys would become the same.
     """
-    folder = posixpath.normpath(f"/{prefix}").strip("/")
+    folder = clean_folder(prefix)
     if not folder:
         return entries
     moved = [entry._replace(key=f"{folder}/{entry.key.lstrip('/')}") for entry in entries]
