@@ -6,7 +6,6 @@ from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     fetch_object,
     print_object,
-    read_value,
     require_flags,
     resolve_id,
 )
@@ -23,6 +22,7 @@ from agent.cli.commands.acl.output import (
 from agent.cli.commands.acl.templates import parse_variables
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from agent.cli.input_values import read_value
 from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
@@ -113,7 +113,7 @@ def update_method(flags: Flags) -> int:
     """Change the given fields of an auth method, or with -no-merge all of them."""
     limit_arguments(flags)
     require_flags(flags, "name")
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     existing = _fetch_method(api, flags["name"])
     body: Row = {"Name": existing["Name"], "Type": existing["Type"]}
     if flags["no-merge"]:
@@ -171,7 +171,7 @@ def create_rule(flags: Flags) -> int:
 def _fetch_rule(flags: Flags, api: ApiClient) -> Row:
     require_flags(flags, "id")
     rule_id = resolve_id(api, "binding-rules", flags["id"])
-    return fetch_object(api, f"/v1/acl/binding-rule/{rule_id}", "binding rule", f"ID {rule_id}")
+    return fetch_object(api, f"/v1/acl/binding-rule/{rule_id}", "binding rule", f'ID "{rule_id}"')
 
 
 def read_rule(flags: Flags) -> int:
@@ -185,11 +185,13 @@ def update_rule(flags: Flags) -> int:
     limit_arguments(flags)
     require_flags(flags, "id")
     if flags["no-merge"]:
-        require_flags(flags, "bind-type", "bind-name")
-    api = create_client(flags)
+        require_flags(flags, "bind-name")
+    api = create_client(flags).without_stale()
     existing = _fetch_rule(flags, api)
-    unchanged = {} if flags["no-merge"] else {key: existing.get(key, "") for key in _RULE_FLAGS}
+    unchanged = {"BindType": "service"} if flags["no-merge"] else {key: existing.get(key, "") for key in _RULE_FLAGS}
     changed = {key: flags[flag] for key, flag in _RULE_FLAGS.items() if flags[flag]}
+    if flags["selector"] is not None:
+        changed["Selector"] = flags["selector"]
     body: Row = {"ID": existing["ID"], "AuthMethod": existing["AuthMethod"], **unchanged, **changed}
     if existing.get("BindVars") and not flags["no-merge"] and body["BindType"] == "templated-policy":
         body["BindVars"] = existing["BindVars"]

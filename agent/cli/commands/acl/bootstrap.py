@@ -5,9 +5,10 @@ import sys
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.commands.acl.common import print_object, read_value
+from agent.cli.commands.acl.common import print_object
 from agent.cli.commands.acl.output import TOKEN, format_token
 from agent.cli.flags import Flags, limit_arguments
+from agent.cli.input_values import read_value
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -34,9 +35,10 @@ def set_agent_token(flags: Flags) -> int:
     """Set a token of the running agent."""
     if len(flags.arguments) != 2:
         return fail(f"Error: set-agent-token takes a type and a token (got {len(flags.arguments)} arguments)")
-    kind, secret = flags.arguments
+    kind, source = flags.arguments
     if kind not in AGENT_TOKENS:
         return fail(f"Error: unknown token type {kind!r}; valid types are {', '.join(AGENT_TOKENS)}")
+    secret = read_value(source, "the token").strip()
     api = create_client(flags)
     api.put(f"/v1/agent/token/{_PATHS.get(kind, kind)}", {"Token": secret})
     print(f'ACL token "{kind}" set successfully')

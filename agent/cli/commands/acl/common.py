@@ -1,21 +1,16 @@
 """Shared by the `acl` commands: formats, values from files, ID prefixes, links and identities."""
 
-import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from agent.cli.commands.acl.output import Row, format_json
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
 from http_client.api.blocking import ApiClient
-from model.go.errors import go_text
-from model.parsers.config_json import decode_text
 
-MAX_INPUT = 8 << 20
-"""Maximum size of a file or of standard input, in bytes."""
 _BUILT_IN_IDS = {
     ("policies", "global-management"): "00000000-0000-0000-0000-000000000001",
+    ("policies", "builtin/global-read-only"): "00000000-0000-0000-0000-000000000002",
     ("tokens", "anonymous"): "00000000-0000-0000-0000-000000000002",
 }
 """Names that are accepted in place of IDs."""
@@ -32,7 +27,8 @@ def print_object(flags: Flags, value: Any, fields: tuple[str, ...], lines: Calla
     """Print an object in the selected format; returns exit code 0. Raises CommandError."""
     check_format(flags)
     meta = bool(flags.values.get("meta"))
-    print(format_json(value, fields) if flags["format"] == "json" else "\n".join(lines(value, meta)))
+    if text := format_json(value, fields) if flags["format"] == "json" else "\n".join(lines(value, meta)):
+        print(text)
     return 0
 
 
@@ -41,23 +37,6 @@ def require_flags(flags: Flags, *names: str) -> None:
     for name in names:
         if not flags[name]:
             raise CommandError(f"Missing required '-{name}' flag")
-
-
-def read_value(value: str, description: str) -> str:
-    """Return a value that may be in a file (`@path`) or on standard input (`-`). Raises CommandError."""
-    try:
-        if value == "-":
-            raw = sys.stdin.buffer.read(MAX_INPUT + 1)
-        elif value.startswith("@"):
-            with Path(value[1:]).open("rb") as file:
-                raw = file.read(MAX_INPUT + 1)
-        else:
-            return value
-        if len(raw) > MAX_INPUT:
-            raise CommandError(f"Error loading {description}: it is larger than {MAX_INPUT >> 20} MiB")
-        return decode_text(raw)
-    except (OSError, ValueError) as error:
-        raise CommandError(f"Error loading {description}: {go_text(error)}") from None
 
 
 # Selecting an object
@@ -96,7 +75,7 @@ def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
     """Fetch an object. Raises CommandError when there is none, ApiError."""
     row: Row | None = api.find(path)
     if row is None:
-        raise CommandError(f"There is no {kind} with {selector}")
+        raise CommandError(f"{kind.capitalize()} not found with {selector}")
     return row
 
 

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import create_client, find_token_file, read_bearer_token
+from agent.cli.client import create_anonymous_client, create_client, find_token_file, read_bearer_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
@@ -15,8 +15,6 @@ from http_client.api.protocol import ApiError
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.errors import go_text
 
-TYPES = ("", "jwt", "kubernetes", "aws-iam", "aws", "oidc")
-"""The valid values of -type."""
 LOGOUT_SUFFIX = ".oidc-logout"
 """Appended to the token file's name to name the file with the OpenID provider's logout URL."""
 
@@ -24,8 +22,6 @@ LOGOUT_SUFFIX = ".oidc-logout"
 def login(flags: Flags) -> int:
     """Exchange a credential for a token, which is written to a file."""
     limit_arguments(flags)
-    if flags["type"] not in TYPES:
-        return fail(f"Invalid -type {flags['type']!r}: valid types are {', '.join(TYPES[1:])}")
     for name in ("method", "token-sink-file"):
         if not flags[name]:
             return fail(f"Missing required '-{name}' flag")
@@ -35,7 +31,7 @@ def login(flags: Flags) -> int:
     if (url := token.get("IDPLogoutURL")) or os.path.exists(sink + LOGOUT_SUFFIX):  # Removes an earlier login's URL.
         files[Path(sink + LOGOUT_SUFFIX)] = url.encode() if url else None
     try:
-        write_files(files, 0o600)
+        write_files(files, 0o600, make_directories=True)
     except OSError as error:
         return fail(f"Error writing token to file sink: {go_text(error)}")
     return 0
@@ -51,7 +47,7 @@ def _log_in_by_browser(flags: Flags) -> Any:
 
 def _log_in_by_credential(flags: Flags) -> Any:
     body = {"AuthMethod": flags["method"], "BearerToken": _read_credential(flags), "Meta": flags["meta"]}
-    return create_client(flags).call("POST", "/v1/acl/login", body=body)
+    return create_anonymous_client(flags).call("POST", "/v1/acl/login", body=body)
 
 
 def _read_credential(flags: Flags) -> str:

@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from agent.cli.client import create_client
+from agent.cli.client import create_anonymous_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from model.go.errors import go_text
@@ -72,7 +72,7 @@ def open_browser(url: str) -> bool:
 
 def log_in(flags: Flags) -> dict[str, Any]:
     """Log in by browser; returns the token. Raises CommandError."""
-    api, nonce = create_client(flags), secrets.token_urlsafe(24)
+    api, nonce = create_anonymous_client(flags), secrets.token_urlsafe(24)
     listen = flags["oidc-callback-listen-addr"]
     host, _, port = listen.rpartition(":")
     if not host or not port.isdigit():

@@ -4,7 +4,6 @@ from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     fetch_by_name,
     print_object,
-    read_value,
     require_flags,
     resolve_id,
     resolve_object_id,
@@ -12,6 +11,7 @@ from agent.cli.commands.acl.common import (
 from agent.cli.commands.acl.output import POLICY, POLICY_IN_LIST, Row, format_policies, format_policy
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from agent.cli.input_values import read_value
 
 
 def create(flags: Flags) -> int:
@@ -39,7 +39,7 @@ def update(flags: Flags) -> int:
     limit_arguments(flags)
     if not flags["id"] and not flags["name"]:
         raise CommandError("Cannot update a policy without specifying -id or -name")
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     rules = None if flags["rules"] is None else read_value(flags["rules"], "rules")
     if flags["id"]:
         existing: Row = {"ID": resolve_id(api, "policies", flags["id"])}

@@ -59,7 +59,7 @@ def read(flags: Flags) -> int:
 
 
 def _fetch_role(api: ApiClient, role_id: str) -> Row:
-    return fetch_object(api, f"/v1/acl/role/{role_id}", "role", f"ID {role_id}")
+    return fetch_object(api, f"/v1/acl/role/{role_id}", "role", f'ID "{role_id}"')
 
 
 def update(flags: Flags) -> int:
@@ -70,17 +70,19 @@ def update(flags: Flags) -> int:
     check_variables_are_used(flags, *_TEMPLATED, *(f"append-{name}" for name in _TEMPLATED))
     services, nodes = parse_service_identities(flags), parse_node_identities(flags)
     added = templated_policies(flags) + templated_policies(flags, "append-")
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     role_id = resolve_id(api, "roles", flags["id"])
     policies = resolve_links(flags, api, "policies")
     existing: Row = {} if flags["no-merge"] else _fetch_role(api, role_id)
+    if not flags["no-merge"]:
+        services = merge_service_identities(existing.get("ServiceIdentities"), services)
     templated = merge_templated_policies(existing.get("TemplatedPolicies"), added)
     body = {
         "ID": role_id,
         "Name": flags["name"] or existing.get("Name", ""),
         "Description": flags["description"] or existing.get("Description", ""),
         "Policies": merge_links(existing.get("Policies"), policies),
-        "ServiceIdentities": merge_service_identities(existing.get("ServiceIdentities"), services),
+        "ServiceIdentities": services,
         "NodeIdentities": merge_node_identities(existing.get("NodeIdentities"), nodes),
         **({"TemplatedPolicies": templated} if templated else {}),
     }

@@ -1,6 +1,6 @@
 """The flags and help texts of the commands in this package."""
 
-from agent.cli.command import BOTH, CLIENT, FORMAT, NAMESPACE, PARTITION, TENANT, Command, Flag
+from agent.cli.command import BOTH, FORMAT, TENANT, Command, Flag
 
 F = Flag
 _META = F("meta", "Also show indexes and hashes.", "bool", False)
@@ -265,12 +265,12 @@ Creates a binding rule.
         "Updates a binding rule",
         (
             _BIND_NAME,
-            F("bind-type", "What a login is bound to.", names=_BIND_TYPES),
+            F("bind-type", "What a login is bound to; with -no-merge, by default a service.", names=_BIND_TYPES),
             _BIND_VARS,
             _DESCRIPTION,
             F("id", "ID of the rule, or a prefix of it.", names="rule-id"),
             _NO_MERGE,
-            _SELECTOR,
+            F("selector", f"{_SELECTOR.help} An empty one selects all logins.", default=None),
             *_OUTPUT_FLAGS,
         ),
         "Changes the given settings and keeps the others; with -no-merge, the others are cleared.",
@@ -433,7 +433,8 @@ Creates a role with at least one policy, identity or templated policy.
 Sets one of the tokens that the running agent uses: `default` for requests without a token, `agent` for its own
 requests, `recovery` to allow access to this agent while no server answers, `replication` to copy tokens from the
 primary datacenter, `config_file_service_registration` for services in configuration files, `dns` for DNS requests.
-With `acl.enable_token_persistence`, the agent keeps it across restarts.
+With `acl.enable_token_persistence`, the agent keeps it across restarts. TOKEN is the secret, @FILE, or - for standard
+input.
 
     $ lictor acl set-agent-token default 3d2f…
 """,
@@ -645,7 +646,7 @@ it also prints the URL that ends your session at the identity provider; that URL
     $ lictor logout -token-file=consul.token
 """,
         "",
-        (CLIENT, NAMESPACE, PARTITION),
+        TENANT,
         "Error destroying token",
     ),
 }

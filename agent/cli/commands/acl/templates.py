@@ -4,10 +4,11 @@ import json
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.commands.acl.common import print_object, read_value, require_flags
+from agent.cli.commands.acl.common import print_object, require_flags
 from agent.cli.commands.acl.output import POLICY, Row, format_policy
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from agent.cli.input_values import read_value
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
 

@@ -120,7 +120,7 @@ def update(flags: Flags) -> int:
     nodes = parse_node_identities(flags), parse_node_identities(flags, "append-node-identity")
     check_variables_are_used(flags, *_TEMPLATED, *(f"append-{name}" for name in _TEMPLATED))
     templated = templated_policies(flags), templated_policies(flags, "append-")
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     accessor = _resolve_token_id(flags, api)
     policies, roles = (
         (resolve_links(flags, api, kind), resolve_links(flags, api, kind, "append-")) for kind in ("policies", "roles")
@@ -131,7 +131,7 @@ def update(flags: Flags) -> int:
     def merge_grants(name: str, grants: tuple[list[Row], list[Row]], merge: str, join: Any) -> list[Row]:
         replacements, added = grants
         is_kept = not replacements or (merge and flags[merge])
-        merged: list[Row] = join(existing.get(name) if is_kept else None, replacements + added)
+        merged: list[Row] = join(existing.get(name), replacements + added) if is_kept else replacements
         return merged
 
     body = preserved | {

@@ -27,7 +27,7 @@ def test_an_idle_connection_does_not_block_the_callback(monkeypatch: pytest.Monk
         idle.connect(("127.0.0.1", port))
         Thread(target=lambda: urlopen(f"{url}?state=s&code=c", timeout=60).close()).start()
 
-    monkeypatch.setattr(oidc, "create_client", Api)
+    monkeypatch.setattr(oidc, "create_anonymous_client", Api)
     monkeypatch.setattr(oidc._CallbackHandler, "timeout", 120.0)
     monkeypatch.setattr(oidc, "LOGIN_TIMEOUT", 60.0)
     monkeypatch.setattr(webbrowser, "open", open_browser)
