@@ -5,15 +5,18 @@ See `agent.remote_exec` for the agents' side.
 
 import base64
 import json
+import posixpath
+import re
 import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import create_client
+from agent.cli.commands.kv.keys import clean_folder
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
@@ -26,6 +29,7 @@ from model.namespaces import DEFAULT_NAMESPACE
 
 SESSION_TTL = 15
 NODE_FAILED_EXIT_CODE = 2
+_RESULT_KEY = re.compile(r"(?P<node>.+)/(?P<kind>ack|exit|out/[^/]+)", re.DOTALL)
 
 
 class JobResults:
@@ -38,14 +42,18 @@ class JobResults:
         self.acknowledged: set[str] = set()
         self.codes: dict[str, int] = {}
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a node has acknowledged the job, but not finished it."""
+        return not self.acknowledged.issubset(self.codes)
+
     def process_rows(self, rows: list[dict[str, Any]]) -> bool:
         """Print new results among the job's keys; returns whether there were any."""
         new_rows = [row for row in rows if row["Key"] not in self._seen and row["Key"].startswith(self._prefix)]
         for row in sorted(new_rows, key=_sort_key):
             self._seen.add(row["Key"])
-            node, slash, kind = row["Key"][len(self._prefix) :].partition("/")
-            if slash:
-                self._print_result(printable(node), kind, base64.b64decode(row["Value"] or ""))
+            if key := _RESULT_KEY.fullmatch(row["Key"].removeprefix(self._prefix)):
+                self._print_result(printable(key["node"]), key["kind"], base64.b64decode(row["Value"] or ""))
         return bool(new_rows)
 
     def _print_result(self, node: str, kind: str, value: bytes) -> None:
@@ -57,9 +65,11 @@ class JobResults:
             text = value.decode("ascii", "replace")
             self.codes[node] = int(text) if text.lstrip("-").isdigit() else 1
             print(f"==> {node}: finished with exit code {self.codes[node]}", flush=True)
-        elif kind.startswith("out/") and value:
-            for line in value.decode("utf-8", "replace").split("\n"):
-                print(f"    {node}: {line}".rstrip(), flush=True)
+        elif value:
+            lines = value.decode("utf-8", "replace").split("\n")
+            print("\n".join(f"    {node}: {line}" for line in lines).rstrip(), flush=True)
+        elif self._verbose:
+            print(f"==> {node}: heartbeat received", flush=True)
 
 
 def _sort_key(row: dict[str, Any]) -> tuple[bool, str]:
@@ -82,7 +92,7 @@ def execute(flags: Flags) -> int:
     except StopRequested:
         return fail("Interrupted; commands that have started on nodes continue")
     if flags["verbose"]:
-        print(f"    Completed in {time.monotonic() - started:.2f} seconds")
+        print(f"Completed in {time.monotonic() - started:.2f} seconds")
     return code
 
 
@@ -92,15 +102,15 @@ def check_filters(flags: Flags) -> str:
         try:
             compile_regexp(flags[name])
         except RegexpError as error:
-            return f"Failed to compile the {name} filter regexp: {error}"
+            return f"Failed to compile {name} filter regexp: {error}"
     if flags["tag"] and not flags["service"]:
-        return "Cannot provide a tag filter without a service filter"
+        return "Cannot provide tag filter without service filter."
     return ""
 
 
 def _compose_job(flags: Flags) -> dict[str, Any] | str:
     """Return the job for the nodes, or an error in the arguments."""
-    if not flags.arguments:
+    if not any(flags.arguments):
         return "Must specify a command to execute"
     job: dict[str, Any] = {"Command": "", "Args": None, "Script": None, "Wait": flags["wait"]}
     if flags.arguments == ["-"]:
@@ -113,24 +123,39 @@ def _compose_job(flags: Flags) -> dict[str, Any] | str:
     return {**job, "Args": flags.arguments}
 
 
+def _find_session_node(api: ApiClient, datacenter: str) -> dict[str, Any]:
+    """Return the fields that bind a session to a server if the datacenter is not the agent's. Raises CommandError."""
+    fields: dict[str, Any] = {"NodeChecks": []}
+    with suppress(ApiError):  # The token may lack agent:read.
+        agent = api.within("").get("/v1/agent/self")["Config"]
+        if agent["Datacenter"] == datacenter:
+            return {}
+        fields["Name"] = f"Remote Exec via {agent['NodeName']}@{agent['Datacenter']}"
+    servers = api.within(DEFAULT_NAMESPACE if api.namespace else "").get("/v1/health/service/consul", passing=True)
+    if not servers:
+        raise CommandError(f"datacenter {datacenter} has no healthy server to hold the session")
+    return fields | {"Node": servers[0]["Node"]["Node"]}
+
+
+def _compose_job_prefix(flags: Flags, session: str) -> str:
+    return posixpath.join(clean_folder(flags["prefix"]), session, "")
+
+
 @contextmanager
 def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
     """Keep a session alive for the block; deletes it and its keys afterwards."""
     body: dict[str, Any] = {"Name": "Remote Exec", "TTL": f"{SESSION_TTL}s", "Behavior": "delete"}
     if flags["datacenter"]:
-        servers = api.within(DEFAULT_NAMESPACE if api.namespace else "").get("/v1/health/service/consul", passing=True)
-        if not servers:
-            raise CommandError(f"datacenter {flags['datacenter']} has no healthy server to hold the session")
-        body |= {"Node": servers[0]["Node"]["Node"]}
+        body |= _find_session_node(api, flags["datacenter"])
     session = str(api.put("/v1/session/create", body)["ID"])
     finished = threading.Event()
 
     def keep_alive() -> None:
-        while not finished.wait(SESSION_TTL / 2):
+        while not finished.wait(SESSION_TTL / 3):
             try:
                 api.put(f"/v1/session/renew/{session}")
-            except ApiError:
-                return
+            except ApiError as error:
+                print(f"Session renew failed: {error}", file=sys.stderr)
 
     threading.Thread(target=keep_alive, daemon=True).start()
     if flags["verbose"]:
@@ -141,31 +166,34 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
         finished.set()
         try:
             api.put(f"/v1/session/destroy/{session}")
-            api.call("DELETE", f"/v1/kv/{flags['prefix']}/{session}/", {"recurse": True})
+            api.call("DELETE", f"/v1/kv/{_compose_job_prefix(flags, session)}", {"recurse": True})
         except ApiError as error:
             print(f"Failed to clean up: {error}", file=sys.stderr)
 
 
 def _run_job(api: ApiClient, flags: Flags, session: str, job: dict[str, Any]) -> int:
-    job_prefix = f"{flags['prefix']}/{session}/"
-    api.put(f"/v1/kv/{job_prefix}job", json.dumps(job).encode())
+    job_prefix = _compose_job_prefix(flags, session)
+    api.put(f"/v1/kv/{job_prefix}job", json.dumps(job).encode(), acquire=session)  # Deleted with the session.
     if flags["verbose"]:
         print("Uploaded remote execution spec", flush=True)
-    time.sleep(flags["wait-repl"] / SECOND)
+    time.sleep(max(0, flags["wait-repl"]) / SECOND)
     filters = {name: flags[name] for name in ("node", "service", "tag")}
-    payload = json.dumps({"Prefix": flags["prefix"], "Session": session}).encode()
+    payload = json.dumps({"Prefix": clean_folder(flags["prefix"]), "Session": session}).encode()
     event = api.call("PUT", "/v1/event/fire/_rexec", filters, payload)["ID"]
     if flags["verbose"]:
         print(f"Fired remote execution event: {event}", flush=True)
     results = JobResults(job_prefix, flags["verbose"])
     _collect_results(api, job_prefix, results, flags["wait"])
     print(f"{len(results.codes)} / {len(results.acknowledged)} node(s) completed / acknowledged")
-    failed = any(results.codes.values()) or results.acknowledged - set(results.codes)
+    failed = any(results.codes.values()) or results.is_running
     return NODE_FAILED_EXIT_CODE if failed else 0
 
 
 def _collect_results(api: ApiClient, job_prefix: str, results: JobResults, quiet_period: int) -> None:
-    """Process results until none has arrived for `quiet_period` nanoseconds."""
+    """Process results until none has arrived for `quiet_period` nanoseconds.
+
+    A node with a silent command sends a heartbeat after each such period, so it gets twice as long.
+    """
     index = 0
     deadline = time.monotonic_ns() + quiet_period
     while (remaining := deadline - time.monotonic_ns()) > 0:
@@ -173,4 +201,4 @@ def _collect_results(api: ApiClient, job_prefix: str, results: JobResults, quiet
         response = api.request("GET", f"/v1/kv/{job_prefix}", params).require(200, 404)
         index = response.next_index(index)
         if results.process_rows(json.loads(response.body) if response.status == 200 else []):
-            deadline = time.monotonic_ns() + quiet_period
+            deadline = time.monotonic_ns() + quiet_period * (2 if results.is_running else 1)
