@@ -6,14 +6,17 @@ import sys
 from agent.cli.style import paint
 from agent.cli.terminal import printable, visible_length
 
+WIDE_GAP = 6
+"""The spaces between the columns of some of Consul's tables."""
 
-def format_columns(rows: list[list[str]]) -> list[str]:
-    """Align rows in columns, separated by two spaces. Control characters in the cells are escaped."""
+
+def format_columns(rows: list[list[str]], gap: int = 2) -> list[str]:
+    """Align rows in columns, separated by `gap` spaces. Control characters in the cells are escaped."""
     rows = [list(map(printable, row)) for row in rows]
     widths = [
         max(visible_length(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows), default=0))
     ]
-    return ["  ".join(map(_pad, row, widths)).rstrip() for row in rows]
+    return [(" " * gap).join(map(_pad, row, widths)).rstrip() for row in rows]
 
 
 def _pad(cell: str, width: int) -> str:

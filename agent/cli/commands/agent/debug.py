@@ -4,6 +4,7 @@ import json
 import math
 import os
 import shutil
+import sys
 import tarfile
 import tempfile
 import threading
@@ -46,6 +47,9 @@ def debug(flags: Flags) -> int:
         return fail(problem)
     requested = _requested_targets(flags)
     targets = sorted(target for target in TARGETS if target in requested)
+    if flags["since"]:
+        print("Warning: -since saves no logs or metrics; see the agent's log file or the journal", file=sys.stderr)
+        targets = [target for target in targets if target in STATIC_TARGETS]
     output = Path(flags["output"] or f"lictor-debug-{time.strftime('%Y-%m-%dT%H-%M-%SZ', time.gmtime())}")
     result = output.with_name(f"{output.name}.tar.gz") if flags["archive"] else output
     if not flags["archive"] and result.exists():
@@ -64,11 +68,12 @@ def debug(flags: Flags) -> int:
     if PROFILES in requested:
         print("Go profiles (pprof) cannot be captured: lictor is not a Go program", flush=True)
     try:
+        output.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=output.parent, prefix=f".{output.name}-") as temporary_directory:
             bundle = Path(temporary_directory) / output.name
             bundle.mkdir()
             index = {"AgentVersion": version, "Interval": rows[1][1], "Duration": rows[2][1], "Targets": targets}
-            _write_json(bundle / "index.json", index)
+            _write_json(bundle / "index.json", {"Version": 1, **index})
             _capture(api, flags, targets, bundle)
             _save_bundle(bundle, result, flags["archive"])
     except OSError as error:
@@ -110,10 +115,13 @@ def _capture(api: ApiClient, flags: Flags, targets: list[str], bundle: Path) -> 
         if target in STATIC_TARGETS:
             _capture_target(target, partial(_capture_static, api, target, bundle))
     dynamic_targets = [target for target in targets if target not in STATIC_TARGETS]
+    if not dynamic_targets:
+        return
     deadline = time.monotonic() + flags["duration"] / SECOND
     finished = threading.Event()
     if "logs" in dynamic_targets:
-        threading.Thread(target=_follow_log, args=(api, bundle / "consul.log", finished), daemon=True).start()
+        log_api = create_client(flags, timeout=None)
+        threading.Thread(target=_follow_log, args=(log_api, bundle / "consul.log", finished), daemon=True).start()
     try:
         with handle_stop_signals(), show_progress(partial(_describe_countdown, deadline)):
             while (remaining := deadline - time.monotonic()) > 0:
@@ -136,7 +144,7 @@ def _capture_target(target: str, capture: Callable[[], None]) -> None:
         capture()
     except ApiError as error:
         erase_progress()
-        print(f"Could not capture {target}: {error}", flush=True)
+        print(f"Could not capture {target}: {error}", file=sys.stderr)
 
 
 def _append_metrics(api: ApiClient, path: Path) -> None:
@@ -150,7 +158,7 @@ def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
     """Copy the agent's log into a file until `finished` is set; runs in a separate thread."""
     try:
         with path.open("wb", buffering=0) as file:
-            with api.open("GET", "/v1/agent/monitor", {"loglevel": "DEBUG"}) as response:
+            with api.open("GET", "/v1/agent/monitor", {"loglevel": "TRACE"}) as response:
                 while not finished.is_set() and response.status == 200 and (line := response.readline()):
                     file.write(line)
             if response.status != 200:
@@ -158,7 +166,7 @@ def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
     except (ApiError, OSError) as error:
         if not finished.is_set():
             erase_progress()
-            print(f"Stopped capturing logs: {error}", flush=True)
+            print(f"Stopped capturing logs: {error}", file=sys.stderr)
 
 
 def _save_bundle(bundle: Path, result: Path, archive: bool) -> None:
@@ -174,4 +182,5 @@ def _save_bundle(bundle: Path, result: Path, archive: bool) -> None:
     draft = bundle.with_name("draft.tar.gz")
     with tarfile.open(draft, "w:gz") as file:
         file.add(bundle, arcname=bundle.name)
+    draft.chmod(0o600)
     os.replace(draft, result)

@@ -63,6 +63,6 @@ def _format_row(row: dict[str, Any], field: str) -> list[str]:
         pool += printable(f" [{row['Segment']}]")
     lines = [
         f"{pool}:",
-        *(printable(f"  {node}: {text}") for node, text in sorted((row.get("Messages") or {}).items())),
+        *(printable(f"  ===> {node}: {text}") for node, text in sorted((row.get("Messages") or {}).items())),
     ]
     return [*lines, *(f"  {key} [{count}/{row['NumNodes']}]" for key, count in sorted(row[field].items()))]

@@ -27,14 +27,14 @@ def members(flags: Flags) -> int:
         "/v1/agent/members", wan="1" if flags["wan"] else None, segment=flags["segment"] or None, filter=flags["filter"]
     )
     matches = [member for member in matches if status_pattern.matches(_STATUS.get(member["Status"], ""))]
-    matches.sort(key=lambda member: (member["Tags"].get("role") != "consul", member["Name"]))
+    matches.sort(key=lambda row: (row["Tags"].get("role") != "consul", row["Tags"].get("segment", ""), row["Name"]))
     if flags["format"] == "json":
         print_json([row | {"StatusName": _status(row), "Lictor": _release(row)} for row in matches])
     elif matches:
-        _print_members(matches, flags["detailed"])
+        _print_members(matches, flags["detailed"], flags["segment"] == "_all")
     if not matches:
         if flags["wan"] and flags["status"] == ".*" and not flags["filter"]:
-            fail("This agent is a client, which is not in the WAN pool: query a server with -http-addr")
+            fail("If this agent is a client, it is not in the WAN pool: query a server with -http-addr")
         return 2
     return 0
 
@@ -48,20 +48,22 @@ def _release(member: dict[str, Any]) -> str:
     return str(member["Tags"].get("build", "")).partition(":lictor-")[2]
 
 
-def _print_members(matches: list[dict[str, Any]], detailed: bool) -> None:
+def _print_members(matches: list[dict[str, Any]], detailed: bool, shows_all_segments: bool) -> None:
     rows = []
     for member in matches:
         tags = dict(member["Tags"])
         address, status = format_address(member["Addr"], member["Port"]), paint_status(_status(member))
-        has_gossip = bool(member["Port"])
+        role = {"node": "client", "consul": "server"}.get(tags.get("role", ""), "unknown")
+        if role == "server" and shows_all_segments:
+            segment = "<all>"
+        else:
+            segment = tags.get("segment") or ("<default>" if member["Port"] else _NO_GOSSIP)
         if detailed:
             tags.setdefault("ap", "default")
-            tags["segment"] = tags.get("segment") or ("<all>" if has_gossip else _NO_GOSSIP)
+            tags["segment"] = segment
             rows.append([member["Name"], address, status, ",".join(f"{key}={tags[key]}" for key in sorted(tags))])
             continue
-        role = {"node": "client", "consul": "server"}.get(tags.get("role", ""), "unknown")
         build = tags.get("build", "< 0.3").partition(":")[0]
-        segment = "<all>" if role == "server" else tags.get("segment") or ("<default>" if has_gossip else _NO_GOSSIP)
         pool = [build, tags.get("vsn", ""), tags.get("dc", ""), "default", segment]
         rows.append([member["Name"], address, status, role, *pool])
     head = ["Node", "Address", "Status"]

@@ -11,9 +11,10 @@ def monitor(flags: Flags) -> int:
     """Print the log until a signal arrives; returns 1 when the agent ends the stream."""
     limit_arguments(flags)
     params = {"loglevel": flags["log-level"], "logjson": flags["log-json"] or flags["format"] == "json"}
+    api = create_client(flags, timeout=None)  # A log can be silent for days.
     has_started = False
     try:
-        with handle_stop_signals(), create_client(flags).stream("/v1/agent/monitor", params) as response:
+        with handle_stop_signals(), api.stream("/v1/agent/monitor", params) as response:
             has_started = True
             while line := response.readline():
                 print(line.decode("utf-8", "replace"), end="", flush=True)

@@ -84,6 +84,7 @@ Prints a script that lets a shell complete lictor's commands, their flags, and n
             Flag("duration", "How long to record, at least 10s.", "duration", 120_000_000_000),
             Flag("interval", "Time between two samples of the metrics, at least 5s.", "duration", 30_000_000_000),
             Flag("output", "Name of the output, without .tar.gz.", names="file"),
+            Flag("since", "For Consul's scripts: save the current state at once, without logs and metrics."),
         ),
         """
 Records the agent's configuration, host, members, metrics and log in one archive, which you can attach to a support
@@ -145,7 +146,7 @@ Tells the agent to join the cluster of the agents at the given addresses. One ad
     $ lictor join 10.0.0.1 10.0.0.2:8301
 """,
         "ADDRESS...",
-        (CLIENT,),
+        (CLIENT, PARTITION),
         "Error joining",
     ),
     "keygen": Command(

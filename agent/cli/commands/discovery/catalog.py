@@ -5,7 +5,8 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import print_json, print_table
+from agent.cli.input_values import read_value
+from agent.cli.output import WIDE_GAP, print_json, print_table
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from model.namespaces import ANY_NAMESPACE
@@ -38,15 +39,19 @@ def nodes(flags: Flags) -> int:
     """List nodes."""
     limit_arguments(flags)
     api = create_client(flags)
-    params = {"near": flags["near"], "node-meta": _metadata_filters(flags), "filter": flags["filter"]}
+    params = {
+        "near": flags["near"],
+        "node-meta": _metadata_filters(flags),
+        "filter": read_value(flags["filter"], "-filter"),
+    }
     if flags["service"]:
         instances = api.call("GET", f"/v1/catalog/service/{flags['service']}", params)
-        rows_by_node = list({item["Node"]: _node_of(item) for item in instances}.values())
+        matches = list(map(_node_of, instances))
     else:
-        rows_by_node = api.call("GET", "/v1/catalog/nodes", params)
+        matches = api.call("GET", "/v1/catalog/nodes", params)
     if flags["format"] == "json":
-        return print_json(rows_by_node or [])
-    if not rows_by_node:
+        return print_json(list({node["Node"]: node for node in matches or ()}.values()))
+    if not matches:
         print("No nodes match the given query - try expanding your search.", file=sys.stderr)
         return 0
     if flags["detailed"]:
@@ -60,11 +65,11 @@ def nodes(flags: Flags) -> int:
                 _format_pairs(o["TaggedAddresses"]),
                 _format_pairs(o["Meta"]),
             ]
-            for o in rows_by_node
+            for o in matches
         ]
     else:
         rows = [["Node", "ID", "Address", "DC"]]
-        rows += [[item["Node"], item["ID"][:8], item["Address"], item["Datacenter"]] for item in rows_by_node]
+        rows += [[item["Node"], item["ID"][:8], item["Address"], item["Datacenter"]] for item in matches]
     print_table(rows)
     return 0
 
@@ -100,7 +105,7 @@ def services(flags: Flags) -> int:
     if not tags_by_name:
         print("No services match the given query - try expanding your search.", file=sys.stderr)
         return 0
-    width = max(12, max(len(printable(name)) for name in tags_by_name) + 2)
+    width = max(len(printable(name)) for name in tags_by_name) + WIDE_GAP
     for name, tags in sorted(tags_by_name.items()):
         print(printable(name).ljust(width) + printable(",".join(sorted(tags))) if flags["tags"] else printable(name))
     return 0

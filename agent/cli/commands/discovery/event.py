@@ -4,8 +4,6 @@ from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 
-"""The oldest and the newest supported protocol between agents; the oldest is used."""
-
 
 def event(flags: Flags) -> int:
     """Send a user event."""

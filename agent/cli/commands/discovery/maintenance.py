@@ -13,10 +13,10 @@ def maint(flags: Flags) -> int:
     enable, disable = flags["enable"], flags["disable"]
     if enable and disable:
         return fail("Only one of -enable or -disable may be provided")
-    if not (enable or disable) and (flags["reason"] or flags["service"]):
-        return fail("-reason and -service need -enable or -disable")
-    if flags["reason"] and disable:
+    if flags["reason"] and not enable:
         return fail("Reason may only be provided with -enable")
+    if flags["service"] and not (enable or disable):
+        return fail("Service requires either -enable or -disable")
     if flags["format"] == "json" and (enable or disable):
         return fail("-format=json is only for the list, without -enable or -disable")
     api = create_client(flags)

@@ -60,7 +60,7 @@ def _fetch_wan_coordinates(api: ApiClient, name: str) -> dict[str, CoordinateVec
     rows = []
     for group in api.get("/v1/coordinate/datacenters") or ():
         if group["Datacenter"] == datacenter:
-            matches = [row for row in group["Coordinates"] or () if row["Node"] in (node, name)]
+            matches = [row for row in group["Coordinates"] or () if row["Node"].lower() in (node.lower(), name.lower())]
             rows += [{**row, "Area": group["AreaID"]} for row in matches]
     if not rows:
         raise CommandError(f"Could not find a coordinate for node {node!r} in datacenter {datacenter!r}")

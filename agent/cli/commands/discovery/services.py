@@ -20,12 +20,12 @@ from model.go.text import go_quote
 from model.kinds import CHECK_STATUSES, PASSING, SLEEPING, EntryKind
 from model.namespaces import ANY_NAMESPACE
 
-DESCRIPTION_FLAGS = (
-    *("address", "check-http", "check-interval", "check-tcp", "check-ttl", "id", "kind", "meta", "name", "port"),
-    *("grpc-native", "protocol", "sidecar", "socket", "tag", "tagged-address", "upstream"),
-    *("identity-unit", "identity-user"),
+_REFUSED_WITH_FILES = (
+    *("name", "check-http", "check-interval", "check-tcp", "check-ttl"),
+    *("grpc-native", "protocol", "sidecar", "upstream", "identity-unit", "identity-user"),
 )
-"""The flags that describe a service without a file."""
+_IGNORED_WITH_FILES = ("address", "id", "kind", "meta", "port", "socket", "tag", "tagged-address")
+"""The other flags that describe a service. Consul accepts them beside files."""
 DEFAULT_INTERVAL = 10 * SECOND
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 ALLOWANCE_TIMEOUT = 35.0
@@ -96,7 +96,7 @@ def _checks_from_flags(flags: Flags) -> list[dict[str, str]]:
     if url := flags["check-http"]:
         if url.startswith("/"):
             url = f"http://{_check_target(flags, 'check-http')}{url}"
-        elif not url.startswith(("http://", "https://")):
+        elif not url.lower().startswith(("http://", "https://")):
             raise CommandError(
                 "Error: -check-http: it must be a path such as /health, or a URL with http:// or https://"
             )
@@ -145,7 +145,7 @@ def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
     host, colon, port = text.rpartition(":")
     if not colon or (":" in host and not host.startswith("[")):
         host, port = text, "0"
-    if not host or not port.isdigit() or not port.isascii() or int(port) > MAX_PORT:
+    if not text or not port.isdigit() or not port.isascii() or int(port) > MAX_PORT:
         raise CommandError(f"Error: -tagged-address={name}={text}: it must be NAME=ADDRESS:PORT")
     return {"Address": host.removeprefix("[").removesuffix("]"), "Port": int(port)}
 
@@ -185,8 +185,10 @@ def register(flags: Flags) -> int:
     """Register the services in files, or one described by flags."""
     if not flags.arguments and not flags["name"]:
         return fail("Service registration requires at least one argument or flags with a -name.")
-    if flags.arguments and any(flags[name] for name in DESCRIPTION_FLAGS):
+    if flags.arguments and any(flags[name] for name in _REFUSED_WITH_FILES):
         return fail("Service registration requires arguments or flags, not both.")
+    if flags.arguments and (ignored := [f"-{name}" for name in _IGNORED_WITH_FILES if flags[name]]):
+        print(f"Warning: services from files ignore {', '.join(ignored)}", file=sys.stderr)
     if flags["protocol"] and flags["protocol"] not in PROTOCOLS:
         return fail(f"Error: -protocol: it must be one of {', '.join(PROTOCOLS)}")
     definitions = _read_definitions(flags.arguments) if flags.arguments else [_definition_from_flags(flags)]

@@ -47,10 +47,10 @@ COMMANDS: dict[str, Command] = {
         (
             FORMAT,
             Flag("detailed", "Show full IDs, tagged addresses and metadata.", "bool", False),
-            Flag("filter", 'Only nodes that match this expression, such as Meta.env == "prod".'),
+            Flag("filter", 'Only nodes that match this expression, such as Meta.env == "prod"; or @FILE, or -.'),
             Flag("near", "Sort by distance from this node; _agent means the agent's own.", names="node"),
             _NODE_META,
-            Flag("service", "Only nodes with this service.", names="service"),
+            Flag("service", "Only nodes with this service, in a row for each instance.", names="service"),
         ),
         """
 Lists nodes with their IDs and addresses.
@@ -116,7 +116,9 @@ All namespaces share events; -namespace says where -service looks.
             Flag("shell", "Run the command in a shell.", "bool", True),
             Flag("tag", "Only services with a tag that matches this regular expression."),
             Flag("verbose", "Print details.", "bool", False),
-            Flag("wait", "The job counts as finished after this time without output.", "duration", 2_000_000_000),
+            Flag(
+                "wait", "End after this time without output; doubled while nodes are busy.", "duration", 2_000_000_000
+            ),
             Flag("wait-repl", "How long to wait for the job to reach the servers.", "duration", 200_000_000),
         ),
         """
@@ -200,7 +202,7 @@ Removes the services in definition files from the agent, or one service by its I
     $ lictor services deregister web.json
 """,
         "[FILE...]",
-        _IDENTITY,
+        TENANT,
         "Error deregistering service",
         ("file",),
     ),
@@ -337,7 +339,7 @@ service:ID; with -check-ttl, the service reports with PUT /v1/agent/check/pass/s
     $ lictor services register -name=shop -port=9000 -protocol=http -check-http=/health -upstream=web:5000
 """,
         "[FILE...]",
-        _IDENTITY,
+        TENANT,
         "Error registering service",
         ("file",),
     ),

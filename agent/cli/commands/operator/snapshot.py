@@ -13,7 +13,7 @@ import msgpack
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import confirm, fail
+from agent.cli.output import WIDE_GAP, confirm, fail, format_columns
 from agent.cli.progress import describe_download, show_progress
 from agent.cli.snapshots.encryption import parse_recipients
 from agent.cli.snapshots.files import download, encrypted_for, open_private, open_snapshot, upload
@@ -64,9 +64,9 @@ RECORD_NAMES = {
     CommandType.SYSTEM_METADATA: "SystemMetadata",
     CommandType.SERVICE_VIRTUAL_IP: "ServiceVirtualIP",
     CommandType.FREE_VIRTUAL_IP: "FreeVirtualIP",
-    CommandType.PEERING: "PeeringWrite",
-    CommandType.PEERING_TRUST_BUNDLE: "PeeringTrustBundleWrite",
-    CommandType.PEERING_SECRET: "PeeringSecretsWrite",
+    CommandType.PEERING: "Peering",
+    CommandType.PEERING_TRUST_BUNDLE: "PeeringTrustBundle",
+    CommandType.PEERING_SECRET: "PeeringSecret",
 }
 
 
@@ -156,8 +156,8 @@ def inspect(flags: Flags) -> int:
     file = _parse_file_argument(flags)
     if not flags["kvdetails"] and flags["kvfilter"]:
         print("Warning: -kvfilter has no effect without -kvdetails.", file=sys.stderr)
-    if flags["kvdepth"] < 1:
-        return fail("Error: -kvdepth must be at least 1")
+    if flags["kvdepth"] < 0:
+        return fail("Error: -kvdepth must not be negative")
     keys = KeyCounts(flags["kvdepth"], flags["kvfilter"]) if flags["kvdetails"] else None
     try:
         with open_snapshot(file, flags["identity-file"]) as source:
@@ -176,7 +176,7 @@ def inspect(flags: Flags) -> int:
     head = [("ID", meta.id), ("Size", meta.size), ("Index", meta.index), ("Term", meta.term), ("Version", meta.version)]
     print("\n".join(f" {name:<12} {value}" for name, value in head) + "\n")
     _print_table("Type", tally)
-    if keys is not None:
+    if keys is not None and keys.tally.counts:
         print()
         _print_table("Key Name", keys.tally)
     return 0
@@ -237,20 +237,18 @@ def _read_metadata(file: Path, source: BinaryIO) -> tuple[ArchiveMeta, IO[bytes]
 
 
 def _print_table(title: str, tally: RecordCounts) -> None:
-    names = tally.names()
-    width = max([20, *map(len, names)])
-    line = f" {'----':<{width}} {'----':<10} ----"
-    print(f" {title:<{width}} {'Count':<10} Size\n{line}")
-    for name in names:
-        print(f" {printable(name):<{width}} {tally.counts[name]:<10} {format_size(tally.sizes[name])}")
-    print(f"{line}\n {'Total':<{width}} {'':<10} {format_size(sum(tally.sizes.values()))}")
+    rule = ["----"] * 3
+    rows = [[name, str(tally.counts[name]), format_size(tally.sizes[name])] for name in tally.names()]
+    total = ["Total", "", format_size(sum(tally.sizes.values()))]
+    for line in format_columns([[title, "Count", "Size"], rule, *rows, rule, total], WIDE_GAP):
+        print(f" {line}")
 
 
 def _format_json(meta: ArchiveMeta, tally: RecordCounts, keys: KeyCounts | None) -> dict[str, object]:
     return {
         "Meta": {"ID": meta.id, "Size": meta.size, "Index": meta.index, "Term": meta.term, "Version": meta.version},
         "Stats": tally.rows(),
-        "StatsKV": keys.tally.rows() if keys is not None else None,
+        "StatsKV": keys.tally.rows() if keys is not None and keys.tally.counts else None,
         "TotalSize": sum(tally.sizes.values()),
         "TotalSizeKV": sum(keys.tally.sizes.values()) if keys is not None else 0,
     }
@@ -273,7 +271,7 @@ def count_records(state: BinaryIO, keys: KeyCounts | None = None) -> RecordCount
     try:
         unpacker.skip()  # The header.
         while True:
-            start = unpacker.tell()
+            start = unpacker.tell() if tally.counts else 0  # With the header, the sizes add up to the file's.
             try:
                 kind = unpacker.unpack()
             except msgpack.OutOfData:

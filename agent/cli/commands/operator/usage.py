@@ -4,7 +4,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import fail, format_columns, print_json
+from agent.cli.output import WIDE_GAP, fail, format_columns, print_json
 from model.namespaces import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 
 _BILLABLE, _CONNECT = "BillableServiceInstances", "ConnectServiceInstances"
@@ -17,7 +17,8 @@ def instances(flags: Flags) -> int:
     if flags["billable"] and flags["connect"]:
         return fail("Cannot specify both -billable and -connect flags")
     all_datacenters = flags["all-datacenters"]
-    usage = create_client(flags).get("/v1/operator/usage", **({"global": ""} if all_datacenters else {}))["Usage"]
+    response = create_client(flags).call("GET", "/v1/operator/usage", {"global": all_datacenters})
+    usage = dict(sorted(response["Usage"].items()))
     if flags["format"] == "json":
         return print_json({name: _select_counts(counts, flags) for name, counts in usage.items()})
     parts = []
@@ -93,4 +94,4 @@ def _split_by_namespace(counts: dict[str, Any]) -> dict[str, Any]:
 
 def _format_table(rows: list[list[str]], titles: list[str], totals: list[str]) -> list[str]:
     """Format rows that begin with the columns `titles`; without any there is a single place, and so no total."""
-    return format_columns([*rows, [], ["Total", *[""] * (len(titles) - 1), *totals]] if titles else rows)
+    return format_columns([*rows, [], ["Total", *[""] * (len(titles) - 1), *totals]] if titles else rows, WIDE_GAP)
