@@ -55,7 +55,7 @@ async def fetch(request: HttpRequest, timeout: float = REQUEST_TIMEOUT, tls: Tls
                 if not (request.follow and response.status in _REDIRECTS and target):
                     return response
                 next_url = urljoin(url, target)
-                if url.startswith("https:") and not next_url.startswith("https:"):
+                if url.lower().startswith("https:") and not next_url.lower().startswith("https:"):
                     raise RequestFailed(f'Get "{redact_url(url)}": the redirect leaves TLS')
                 url = next_url
             raise RequestFailed(f'Get "{redact_url(request.url)}": stopped after {MAX_REDIRECTS} redirects')
@@ -88,7 +88,7 @@ def find_url_problem(url: str) -> str:
 
 async def _fetch_once(request: HttpRequest, url: str, tls: Tls | None) -> HttpResponse:
     try:
-        if tls is None and request.authorities and url.startswith("https:"):
+        if tls is None and request.authorities and url.lower().startswith("https:"):
             tls = Tls(authority_context(request.authorities))
         async with send(Request(request.method, url, request.headers, request.body), tls) as response:
             body = await response.read(MAX_RESPONSE)

@@ -179,7 +179,7 @@ class VaultSession:
         return response
 
     async def _send(self, request: HttpRequest) -> http_request.HttpResponse:
-        if self._tls is None and request.url.startswith("https:"):
+        if self._tls is None and request.url.lower().startswith("https:"):
             self._tls = await asyncio.to_thread(_make_tls, self._settings)
         response = await http_request.fetch(request, TIMEOUT, self._tls)
         if response.status in (307, 308):  # A standby Vault redirects to the active one.

@@ -67,7 +67,7 @@ def _sts_url(flags: Flags, region: str) -> str:
     url = flags["aws-sts-endpoint"] or f"https://sts.{region}.{region_domain(region)}/"
     if "://" not in url:
         url = f"https://{url}"
-    if not url.startswith(("https://", "http://")):
+    if not url.lower().startswith(("https://", "http://")):
         raise CommandError("Invalid -aws-sts-endpoint: it must be an http or https URL")
     return str(url)
 

@@ -147,3 +147,10 @@ async def test_the_environments_proxy_is_used_except_for_localhost(
         monkeypatch.delenv("HTTPS_PROXY", raising=False)
         assert (await fetch(HttpRequest("GET", "http://keys.invalid/keys"))).body == b"by proxy"
         assert (await fetch(HttpRequest("GET", f"{here.url}/keys"))).body == b"directly"
+
+
+async def test_a_scheme_in_upper_case_keeps_the_authority_and_tls(tmp_path: Path) -> None:
+    async with counterpart(tmp_path / "a") as here, counterpart(tmp_path / "b", secure=False) as plain:
+        here.says("/out", b"", 307, Location=f"{plain.url}/x")
+        question = HttpRequest("GET", f"{here.url.upper()}/out", authorities=here.ca, follow=True)
+        assert "leaves TLS" in await refusal(question)

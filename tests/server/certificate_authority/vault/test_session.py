@@ -9,6 +9,7 @@ from server.certificate_authority.vault import session
 from server.certificate_authority.vault.api import Plan, VaultRequest, VaultResponse
 from server.certificate_authority.vault.session import VaultSession
 from server.certificate_authority.vault.settings import VaultSettings
+from tests.server.acl.login.counterparts import counterpart
 
 
 def plan() -> Plan[VaultResponse]:
@@ -48,3 +49,12 @@ async def test_requests_are_retried_while_vault_is_not_ready() -> None:
     assert await asked(iter([b"429 Too Many"] * 9)) == (429, 3)
     assert await asked(iter([b"429 Too Many\r\nRetry-After: 3600"] * 9)) == (429, 1)
     assert await asked(iter([b"403 Forbidden"] * 9)) == (403, 1)
+
+
+async def test_a_scheme_in_upper_case_keeps_the_authority(tmp_path) -> None:
+    async with counterpart(tmp_path / "vault") as vault:
+        for path in ("auth/token/lookup-self", "i/sign/leaf-cert"):
+            vault.says(f"/v1/{path}", b"{}")
+        (tmp_path / "ca.pem").write_text(vault.ca)
+        settings = VaultSettings(address=vault.url.upper(), token="t", ca_file=str(tmp_path / "ca.pem"))
+        assert (await VaultSession(settings).run(plan())).status == 200
