@@ -60,7 +60,7 @@ class ApiClient:
         return ApiClient(self.config._replace(params={**self.config.params, "ns": namespace}), self._timeout)
 
     def without_stale(self) -> ApiClient:
-        """Return a client that ignores -stale, for reads on which a write depends."""
+        """Return a client that ignores -stale, for a write and the reads on which it depends."""
         return ApiClient(self.config._replace(params={**self.config.params, "stale": False}), self._timeout)
 
     def get(self, path: str, **params: Any) -> Any:

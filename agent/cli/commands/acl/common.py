@@ -1,4 +1,4 @@
-"""Shared by the `acl` commands: formats, values from files, ID prefixes, links and identities."""
+"""Shared by the `acl` commands: formats, ID prefixes, links and identities."""
 
 from collections.abc import Callable
 from typing import Any

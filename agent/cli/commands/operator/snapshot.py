@@ -125,7 +125,7 @@ def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
 
 def restore(flags: Flags) -> int:
     """Replace the cluster's state with that of a snapshot."""
-    api = create_client(flags)
+    api = create_client(flags).without_stale()
     with open_snapshot(_parse_file_argument(flags), flags["identity-file"]) as source:
         if _is_of_other_cluster(api, source):
             print(_OTHER_CLUSTER, file=sys.stderr, flush=True)
