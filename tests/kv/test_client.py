@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from kv.client import LOCK_FLAG, Lock, LockError, Semaphore, Timing, parse_holders
+from model.errors import RpcError
 from model.structs.kv import DirEntry
 from model.structs.session import Session
 from tests.server.endpoints.fake import FakeServer
@@ -45,7 +46,10 @@ class Api:
 
     async def _write(self, op: str, key: str, value: bytes, **fields: Any) -> bool:
         entry = DirEntry(key=key, value=value or None, **fields)
-        done: bool = await self.server.call("KVS.Apply", op=op, dir_ent=entry)
+        try:
+            done: bool = await self.server.call("KVS.Apply", op=op, dir_ent=entry)
+        except RpcError as error:
+            raise OSError(str(error)) from None
         return done
 
     async def acquire(self, key: str, value: bytes, flags: int, session: str) -> bool:
@@ -238,4 +242,18 @@ async def test_a_lock_without_a_value_inherits_that_of_its_last_holder(api: Api)
     await first.release()
     await second.acquire()
     assert second.value == b"progress"
+    await second.release()
+
+
+@pytest.mark.parametrize("kind", [Lock, Semaphore])
+async def test_a_contender_whose_session_ended_acquires_with_a_new_one(api: Api, kind: type) -> None:
+    slow = FAST._replace(renew=600.0)  # No renewal tells it.
+    first, second = (Lock(api, "l", timing=slow) if kind is Lock else Semaphore(api, "l", 1, timing=slow) for _ in "12")
+    assert await first.acquire()
+    waiting = asyncio.create_task(second.acquire())
+    await until_async(lambda: api.server.store.watches.waiting_reads >= 2)
+    await api.destroy_session(second._session)
+    await first.release()
+    assert await asyncio.wait_for(waiting, 60)
+    assert not await first.acquire(timeout=0)
     await second.release()

@@ -200,3 +200,32 @@ def test_a_response_from_a_non_agent_gives_a_one_line_error(
 )
 def test_an_ipv6_address_needs_no_brackets(address: str, base: str) -> None:
     assert str(read_api_config({}, {"CONSUL_HTTP_ADDR": address}).agents.first) == base
+
+
+def redirect_to(url: str) -> bytes:
+    return f"HTTP/1.1 307 Elsewhere\r\nLocation: {url}\r\nContent-Length: 0\r\n\r\n".encode()
+
+
+@pytest.mark.parametrize(("host", "status"), [("127.0.0.1", 200), ("localhost", 307)])
+def test_a_redirect_is_only_followed_on_the_same_host(host: str, status: int) -> None:
+    with (
+        listener(lambda data: OK) as ((_, target), _),
+        listener(lambda data: redirect_to(f"http://{host}:{target}/")) as ((_, port), _),
+    ):
+        assert api({}, http_addr=f"127.0.0.1:{port}").request("PUT", "/v1/kv/a").status == status
+
+
+def test_a_loop_of_redirects_ends() -> None:
+    with listener(lambda data: redirect_to("/")) as ((host, port), _), pytest.raises(ApiError, match="10 redirects"):
+        api({}, http_addr=f"{host}:{port}").get("/")
+
+
+def test_a_user_needs_no_password() -> None:
+    with listener(lambda data: OK) as ((host, port), asked):
+        api({"CONSUL_HTTP_AUTH": "ann"}, http_addr=f"{host}:{port}").get("/")
+    assert b"Basic " + base64.b64encode(b"ann:") in asked[0]
+
+
+@pytest.mark.parametrize("name", ["agent.test", "agent.test:8501"])
+def test_the_port_of_a_server_name_is_ignored(name: str) -> None:
+    assert api({}, tls_server_name=name).config.load_tls().server_name == "agent.test"

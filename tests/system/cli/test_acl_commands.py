@@ -174,7 +174,7 @@ def test_the_management_token_allows_everything(agent: Agent) -> None:
         ("operator raft list-peers", r"(?s)Node .*node1 .*leader.*"),
         ("operator autopilot state", r"(?s)Healthy: +true\n.*"),
         ("acl policy list", r"builtin/global-read-only:\n(   .*\n)+global-management:\n(   .*\n)+\n"),
-        ("acl role list", r"\n"),
+        ("acl role list", ""),
         ("acl set-agent-token replication x", r'ACL token "replication" set successfully\n'),
         ("acl set-agent-token recovery x", r'ACL token "recovery" set successfully\n'),
     ):
@@ -285,10 +285,10 @@ def test_policies_can_be_created_updated_and_listed(agent: Agent) -> None:
         ("acl policy create -name=x -rules=@missing.hcl", "Error loading rules: open missing.hcl: no such file"),
         ("acl policy create -name=x more", "Too many arguments (expected 0, got 1)"),
         ("acl policy read", "either the -id or -name"),
-        ("acl policy read -name=none", 'There is no policy with name "none"'),
+        ("acl policy read -name=none", 'Policy not found with name "none"'),
         ("acl policy read -id=ffff", "No such policy ID with prefix: ffff"),
         ("acl policy update -description=x", "without specifying -id or -name"),
-        ("acl policy update -name=none", 'There is no policy with name "none"'),
+        ("acl policy update -name=none", 'Policy not found with name "none"'),
         ("acl policy list -format=xml", 'Invalid format "xml"'),
         ("acl policy delete -name=global-management", "Error deleting policy: Unexpected response code: 500"),
     ):
@@ -370,7 +370,7 @@ def test_roles_and_tokens_can_be_managed(agent: Agent) -> None:
         ("acl role create -name=x -policy-name=none", "Failed to create new role: Unexpected response code: 500"),
         ("acl role create -name=x -node-identity=bad", "Malformed -node-identity"),
         ("acl role create -name=x -service-identity=a:", "Malformed -service-identity"),
-        ("acl role read -name=none", 'There is no role with name "none"'),
+        ("acl role read -name=none", 'Role not found with name "none"'),
         ("acl role update -name=r2", "without specifying the -id"),
         ("acl token create", "Cannot create a token that grants nothing"),
         ("acl token create -policy-name=none", "Failed to create new token"),
@@ -430,7 +430,7 @@ def test_auth_methods_and_binding_rules_can_be_managed(agent: Agent) -> None:
     whole = root(agent, f"acl binding-rule update -id={found[1]} -no-merge -bind-type=node -bind-name=n -description=d")
     assert "Description:  d\nBindType:     node\nBindName:     n\nSelector:     \n" in whole
     assert f"{found[1]}:\n   AuthMethod:   m\n" in root(agent, "acl binding-rule list -method=m")
-    assert root(agent, "acl binding-rule list -method=none") == "\n"
+    assert root(agent, "acl binding-rule list -method=none") == ""
     for line, reason in (
         ("acl auth-method create -name=x", "Missing required '-type' flag"),
         ("acl auth-method create -type=jwt", "Missing required '-name' flag"),
@@ -441,16 +441,16 @@ def test_auth_methods_and_binding_rules_can_be_managed(agent: Agent) -> None:
         ("acl auth-method create -type=jwt -name=x -kubernetes-host=h", "are for -type=kubernetes"),
         ("acl auth-method create -type=kubernetes -name=x", "Missing required '-kubernetes-host' flag"),
         ("acl auth-method create -type=kubernetes -name=x -config={} -kubernetes-host=h", "together with -config"),
-        ("acl auth-method read -name=none", 'There is no auth method with name "none"'),
-        ("acl auth-method update -name=none", 'There is no auth method with name "none"'),
+        ("acl auth-method read -name=none", 'Auth method not found with name "none"'),
+        ("acl auth-method update -name=none", 'Auth method not found with name "none"'),
         ("acl auth-method update -name=m -no-merge", "Error updating auth method"),
         ("acl auth-method delete", "Missing required '-name' flag"),
         ("acl binding-rule create -method=m", "Missing required '-bind-name' flag"),
         ("acl binding-rule create -method=none -bind-name=x", "Failed to create new binding rule"),
         ("acl binding-rule read", "Missing required '-id' flag"),
         ("acl binding-rule read -id=ffff", "No such binding rule ID with prefix"),
-        (f"acl binding-rule read -id={UNKNOWN}", "There is no binding rule with ID"),
-        (f"acl binding-rule update -id={found[1]} -no-merge", "Missing required '-bind-type' flag"),
+        (f"acl binding-rule read -id={UNKNOWN}", "Binding rule not found with ID"),
+        (f"acl binding-rule update -id={found[1]} -no-merge", "Missing required '-bind-name' flag"),
     ):
         refused(agent, line, reason)
     assert (

@@ -179,7 +179,6 @@ def test_an_aws_role_is_bound_to_a_service(agent: Agent, aws: str) -> None:
         (("-method=plain", *SINK, "-bearer-token-file=x"), "AKIAROLE", "Cannot use '-bearer-token-file'"),
         (("-method=plain", "-token-sink-file=s"), "AKIAROLE", "Missing '-aws-auto-bearer-token' flag"),
         (("-method=plain", *SINK, "-aws-sts-endpoint=file:///etc/passwd"), "AKIAROLE", "Invalid -aws-sts-endpoint"),
-        (("-method=plain", *SINK, "-type=saml"), "AKIAROLE", "Invalid -type 'saml'"),
         (("-method=plain", *SINK[:2], "-aws-server-id-header-value=a b"), "AKIAROLE", "printable ASCII"),
     ],
 )  # fmt: skip

@@ -45,7 +45,7 @@ def test_a_bundle_is_complete_and_can_be_created_again(
     assert {file.name for file in (tmp_path / "folder").iterdir()} == {"index.json", "host.json"}
     assert "pprof" in capsys.readouterr().out
     assert run([*one, f"-output={tmp_path}/folder"]) == 1
-    assert run([*one, f"-output={tmp_path}/no/such/folder"]) == 1
+    assert run([*one, f"-output={tmp_path}/folder/host.json/below"]) == 1
 
 
 def test_a_stopped_capture_saves_what_it_has(agent: Agent, tmp_path: Path) -> None:

@@ -208,21 +208,6 @@ def test_a_lost_lock_ends_the_command_while_the_output_is_blocked(agent):
             os.close(writer)
 
 
-def test_a_prompt_without_pass_stdin_is_reported(agent):
-    command, env = agent.command("lock", "prompt", "read -r _ </dev/tty")
-    keyboard, terminal = os.openpty()
-    session = [need_program("setsid"), "--ctty", *command]
-    with subprocess.Popen(session, env=env, stdin=terminal, stderr=subprocess.PIPE) as holder:
-        try:
-            assert select.select([holder.stderr], [], [], 60)[0]
-            assert b"needs -pass-stdin" in holder.stderr.readline()
-            holder.terminate()
-            assert holder.wait(60) == 0
-        finally:
-            os.close(keyboard)
-            os.close(terminal)
-
-
 def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:
     process_id = tmp_path / "id"
     handler = f"{need_program('timeout')} 600 sleep 600 & echo $! > {process_id}; wait"

@@ -62,10 +62,10 @@ def test_inspect_reports_sizes_by_key_prefix(
 ) -> None:
     done = agent.cli("snapshot", "inspect", "-kvdetails", *words, "-format=json", str(saved))
     shown = json.loads(done.stdout)
-    assert {row["Name"]: row["Count"] for row in shown["StatsKV"]} == groups
-    assert shown["TotalSizeKV"] == sum(row["Sum"] for row in shown["StatsKV"])
+    assert {row["Name"]: row["Count"] for row in shown["StatsKV"] or ()} == groups
+    assert shown["TotalSizeKV"] == sum(row["Sum"] for row in shown["StatsKV"] or ())
     table = agent.cli("snapshot", "inspect", "-kvdetails", *words, str(saved)).stdout
-    assert table.count(" Total ") == 2
+    assert table.count(" Total ") == (2 if groups else 1)
     for name, count in groups.items():
         assert re.search(rf"^ {name} +{count} +\S+B$", table, re.MULTILINE)
 
@@ -115,7 +115,7 @@ def test_inspect_reads_raw_state_from_a_data_directory(agent: Agent, saved: Path
         (["inspect"], "Missing FILE argument"),
         (["inspect", "a", "b"], "Too many arguments (expected 1, got 2)"),
         (["inspect", "-format=yaml", "a"], 'Invalid format "yaml"'),
-        (["inspect", "-kvdetails", "-kvdepth=0", "a"], "-kvdepth must be at least 1"),
+        (["inspect", "-kvdetails", "-kvdepth=-1", "a"], "-kvdepth must not be negative"),
         (["inspect", "/nowhere"], "/nowhere: no such file"),
         (["save", "/nowhere/x.snap"], "/nowhere/x.snap.unverified: no such file"),
         (["save", ""], "is not the name of a file"),

@@ -15,11 +15,13 @@ import pytest
 from agent.cli.command import JSON_FORMAT, Flag
 from agent.cli.commands import COMMANDS
 
-PACKAGES = ("agent.cli.", "agent.snapshot_agent.")
+PACKAGE = "agent.cli."
 VALIDATORS = ("check_format", "require_flags")
 """A flag that only these see has no effect."""
-IGNORED = {}
-"""The flags that have no effect on purpose, by command, with the reason."""
+NO_EFFECT = "Accepted for compatibility; no effect"
+"""How the help of a flag begins that is ignored on purpose."""
+UNCHECKED = ("kubernetes await-redirect", "kubernetes manifests", "snapshot agent")
+"""These commands convert all their flags to a struct without naming them."""
 
 
 @functools.cache
@@ -36,7 +38,7 @@ def parse_module(module):
     imports = {
         alias.asname or alias.name: (node.module, alias.name)
         for node in ast.walk(tree)
-        if isinstance(node, ast.ImportFrom) and f"{node.module}.".startswith(PACKAGES)
+        if isinstance(node, ast.ImportFrom) and f"{node.module}.".startswith(PACKAGE)
         for alias in node.names
     }
     return definitions, imports
@@ -90,9 +92,10 @@ def find_unread_flags(command):
     return {name for name in names if not re.fullmatch("|".join(patterns), name)}
 
 
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize("name", [name for name in COMMANDS if name not in UNCHECKED])
 def test_every_flag_is_read(name):
-    assert sorted(find_unread_flags(COMMANDS[name])) == sorted(IGNORED.get(name, ()))
+    command = COMMANDS[name]
+    assert find_unread_flags(command) == {flag.name for flag in command.flags if flag.help.startswith(NO_EFFECT)}
 
 
 def test_a_flag_that_only_a_neighbouring_command_reads_is_found():

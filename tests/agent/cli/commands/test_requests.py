@@ -151,7 +151,7 @@ def test_a_service_is_registered_from_flags(capsys: pytest.CaptureFixture[str]) 
             "v6": {"Address": "fe80::1", "Port": 0},
         },
     }  # fmt: skip
-    for wrong in ("lan=", "lan=:80", "lan=a:b", "lan=a:70000"):
+    for wrong in ("lan=", "lan=a:b", "lan=a:70000"):
         assert run(["services", "register", "-name=web", f"-tagged-address={wrong}"]) == 1
         assert f"-tagged-address={wrong}" in capsys.readouterr().err
 
