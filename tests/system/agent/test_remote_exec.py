@@ -80,7 +80,7 @@ def test_only_matching_nodes_run_the_command(agent: Agent) -> None:
     for words, reason in (
         ((), "Must specify a command"),
         (("-service=(", "true"), "service filter regexp"),
-        (("-tag=a", "true"), "without a service filter"),
+        (("-tag=a", "true"), "without service filter"),
     ):
         refused = agent.cli("exec", *words)
         assert refused.returncode == 1 and reason in refused.stderr
