@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from agent.cli import async_kv
 from agent.cli.client import read_api_config
 from agent.cli.command import HTTP_FLAGS
 from agent.cli.errors import CommandError
@@ -229,3 +230,10 @@ def test_a_user_needs_no_password() -> None:
 @pytest.mark.parametrize("name", ["agent.test", "agent.test:8501"])
 def test_the_port_of_a_server_name_is_ignored(name: str) -> None:
     assert api({}, tls_server_name=name).config.load_tls().server_name == "agent.test"
+
+
+async def test_the_retry_of_a_locks_watch_does_not_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(async_kv, "RETRY_INTERVAL", 0)
+    with listener(lambda data: b"" if b"index=" in data else OK) as ((host, port), asked):
+        await async_kv.HttpKv(api({}, http_addr=f"{host}:{port}"), retries=1).get("lock", index=7, wait=60)
+    assert len(asked) == 2

@@ -60,3 +60,8 @@ def test_a_login_creates_the_token_file_that_it_is_given(server, tmp_path):
     assert server.get("acl/token/self", token=sink.read_text())["AuthMethod"] == "jobs"
     assert server.cli("logout", "-datacenter=dc1", "-stale", f"-token-file={sink}").returncode == 0
     assert server.send("GET", "acl/token/self", token=sink.read_text()).status == 403
+
+
+def test_an_expanded_token_names_its_empty_defaults(server):
+    token = run_acl(server, "token", "read", "-accessor-id=anonymous", "-expanded")
+    assert (token["NamespaceDefaultPolicyIDs"], token["NamespaceDefaultRoleIDs"]) == (None, None)

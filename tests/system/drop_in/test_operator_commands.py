@@ -77,6 +77,10 @@ def test_only_servers_are_in_all_segments(server, client):
     assert "segment=<all>" in first and "segment=<default>" in second
 
 
+def test_rtt_ignores_the_case_of_a_servers_name(server):
+    assert "using WAN coordinates" in run(server, "rtt", "-wan", "NODE1.dc1")
+
+
 def test_usage_counts_other_datacenters(lab):
     first = lab.start_server()
     lab.start_server(datacenter="dc2").put(f"agent/join/{first.address('serf_wan')}?wan=1")

@@ -36,8 +36,8 @@ EXPANDED = (
     "ExpandedRoles",
     "NamespaceDefaultPolicies",
     "NamespaceDefaultRoles",
-    "NamespaceDefaultPolicyIDs?",
-    "NamespaceDefaultRoleIDs?",
+    "NamespaceDefaultPolicyIDs",
+    "NamespaceDefaultRoleIDs",
     "AgentACLDefaultPolicy",
     "AgentACLDownPolicy",
     "ResolvedByAgent",
@@ -57,7 +57,7 @@ METHOD = (*METHOD_IN_LIST[:-4], "Config", *_INDEXES, "NamespaceRules?", *_TENANT
 RULE = ("ID", "Description", "AuthMethod", "Selector", "BindType", "BindName", "BindVars?", *_INDEXES, *_TENANT)
 """The JSON fields of each kind of object, in order; those with a question mark are omitted if empty."""
 _DEFAULT_VALUES: Row = {"CreateIndex": 0, "ModifyIndex": 0, "Local": False}
-_NULLABLE = ("Datacenters", "Hash", "Config", *EXPANDED[:4])
+_NULLABLE = ("Datacenters", "Hash", "Config", *EXPANDED[:6])
 
 
 def format_json(value: Any, fields: tuple[str, ...]) -> str:

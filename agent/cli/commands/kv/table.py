@@ -221,7 +221,7 @@ without the lock.
 
 If the lock is lost, or you stop lictor, the command and the processes that it started, except for daemons (setsid), get
 SIGTERM and 5 seconds later SIGKILL. At an agent without gossip, a lost lock leaves them 2 seconds.
-A SIGINT (Ctrl-C) is passed on to them first.
+A SIGINT (Ctrl-C) is passed on to them first. After SIGHUP the exit code is 129, and after SIGQUIT 131.
 If lictor is suspended (Ctrl-Z) for more than 7 seconds, the lock may count as lost.
 
     $ lictor lock jobs/backup ./backup.sh
