@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import FrameType
 
+from model.operating_system import find_shell
+
 
 class StopRequested(BaseException):
     """The stop signal in `args` was received; like KeyboardInterrupt, this is not caught by `except Exception`."""
@@ -28,7 +30,7 @@ def handle_stop_signals() -> Iterator[None]:
 
 def build_command(words: list[str], shell: bool) -> list[str]:
     """Return the command to execute: as one line of the user's shell, or unchanged."""
-    return [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)] if shell else words
+    return [find_shell(), "-c", " ".join(words)] if shell else words
 
 
 def extend_environment(extra: Mapping[str, str]) -> dict[str, str]:

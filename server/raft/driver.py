@@ -398,6 +398,11 @@ class RaftNode:
         if not self.is_leader and not status.leader_id:
             contact = "never"
         commit = max(engine.commit, applied.index)
+        configuration = status.configuration
+        servers = " ".join(
+            f"{{Suffrage:{'Voter' if server in configuration.voters else 'Nonvoter'} ID:{server} Address:{address}}}"
+            for server, address in configuration.addresses.items()
+        )
         return {
             "applied_index": str(applied.index),
             "commit_index": str(commit),
@@ -407,6 +412,7 @@ class RaftNode:
             "last_log_term": str(max(engine.last_term, applied.term)),
             "last_snapshot_index": str(self._snapshotter.index),
             "last_snapshot_term": str(self._snapshotter.term),
+            "latest_configuration": f"[{servers}]",
             "latest_configuration_index": str(status.configuration_index),
             "log_flushes": str(engine.flushes),
             "num_peers": str(max(0, len(status.configuration.voters) - 1)),

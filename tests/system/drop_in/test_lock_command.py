@@ -70,14 +70,15 @@ def test_a_hangup_or_quit_releases_the_lock(lictor_only, server, request, number
     assert server.send("GET", f"kv/{number.name}/.lock").status == 404
 
 
-def test_a_command_can_prompt_at_the_terminal(server):
-    command, environment = server.command("lock", "prompt", "read -r word </dev/tty; echo $word")
+@pytest.mark.parametrize(("words", "code"), [(("lock", "prompt"), 0), (("watch", "-type=nodes"), 1)])
+def test_a_command_can_prompt_at_the_terminal(server, words, code):
+    command, environment = server.command(*words, f"read -r word </dev/tty; echo $word; exit {code}")
     keyboard, terminal = os.openpty()
     session = [need_program("setsid"), "--ctty", *command]
     with subprocess.Popen(session, env=environment, stdin=terminal, stdout=subprocess.PIPE) as holder:
         try:
             os.write(keyboard, b"secret\n")
-            assert (read_line(holder.stdout), holder.wait(60)) == (b"secret", 0)
+            assert (read_line(holder.stdout), holder.wait(60)) == (b"secret", code)
         finally:
             os.close(keyboard)
             os.close(terminal)

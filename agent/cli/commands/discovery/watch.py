@@ -7,7 +7,14 @@ import sys
 import time
 from contextlib import suppress
 
-from agent.cli.child_process import StopRequested, build_command, extend_environment, handle_stop_signals
+from agent.cli.child_process import (
+    StopRequested,
+    build_command,
+    describe_exit,
+    extend_environment,
+    handle_stop_signals,
+    has_terminal,
+)
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
@@ -67,7 +74,7 @@ def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
             except OSError as failure:
                 return fail(f"Error executing handler: {go_text(failure, 'fork/exec')}")
             if code:
-                return fail(f"Error executing handler: exit status {code}")
+                return fail(f"Error executing handler: {describe_exit(code)}")
         time.sleep(pause)
 
 
@@ -75,9 +82,11 @@ def _run_handler(command: list[str], index: int, data: bytes) -> int:
     """Run a command with `data` on its standard input; returns its exit code. Raises OSError, StopRequested."""
     tree = ProcessTree()
     environment = extend_environment({"CONSUL_INDEX": str(index), tree.variable: "true"})
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, process_group=0)
+    group = None if has_terminal() else 0  # In another group, it could not prompt, and would miss a hangup.
+    process = subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, process_group=group)
     try:
-        tree.group = process.pid
+        if group is not None:
+            tree.group = process.pid
         tree.set_root(process.pid)
         process.communicate(data)
     except StopRequested:
