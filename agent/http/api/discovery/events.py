@@ -71,7 +71,7 @@ async def list_events(request: ApiRequest) -> ApiResponse:
         events = agent.events.find(request.param("name"))
         visible = [event for event in events if authz.allowed("event", "read", event.name)]
         current_index = index_of_events(visible)
-        if current_index != index or loop.time() >= deadline:
+        if not index or current_index != index or loop.time() >= deadline:
             break
         await agent.events.wait_for_event(deadline - loop.time())
     headers = {"X-Consul-Index": str(current_index), **request.filtered_headers(len(visible) < len(events))}
