@@ -9,10 +9,8 @@ import ipaddress
 from typing import Literal, NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
 from mesh import naming
 from mesh.identity import certificates
@@ -20,6 +18,12 @@ from mesh.naming import CaIdentity
 
 Role = Literal["server", "client", "cli"]
 MAX_DAYS = 365_000
+MAX_COMMON_NAME = 64
+CLOCK_SKEW = 60
+"""Seconds by which the clocks of two hosts may differ."""
+_TLS_USAGES = frozenset(
+    (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE)
+)
 
 
 class CertificateAndKey(NamedTuple):
@@ -92,7 +96,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
     Raises CertificateError when `authority` is not a CA, or may not sign this certificate.
     """
     root, root_key = certificates.load_certificate(authority.certificate), certificates.load_key(authority.key)
-    _check_authority(root, root_key)
+    _check_authority(root, root_key, now)
     dns = [role_name(spec), *spec.dns_names, "localhost"]
     if spec.node:
         dns.insert(0, f"{spec.node}.{role_name(spec)}")
@@ -102,11 +106,12 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if spec.role != "cli":
         uses.insert(0, ExtendedKeyUsageOID.SERVER_AUTH)
+    _check_extensions(root, names)
     key = certificates.generate_key()
     begin, end = _validity(now, spec.days)
     certificate = (
         x509.CertificateBuilder()
-        .subject_name(_name(role_name(spec)))
+        .subject_name(_name(role_name(spec)[:MAX_COMMON_NAME]))
         .issuer_name(root.subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
@@ -120,28 +125,54 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(root_key, hashes.SHA256())
     )
-    _check_issued(certificate, root, begin)
     return CertificateAndKey(certificates.to_pem(certificate), certificates.key_pem(key))
 
 
-def _check_authority(root: x509.Certificate, key: certificates.PrivateKey) -> None:
+def _check_authority(root: x509.Certificate, key: certificates.PrivateKey, now: float) -> None:
     try:
-        if not root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
-            raise certificates.CertificateError("the CA's certificate is not that of an authority")
+        is_authority = root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except (x509.ExtensionNotFound, ValueError):
-        raise certificates.CertificateError("the CA's certificate is not that of an authority") from None
+        is_authority = root.version is x509.Version.v1 and root.subject == root.issuer  # Version 1 has no extensions.
+    if not is_authority:
+        raise certificates.CertificateError("the CA's certificate is not that of an authority")
     if root.public_key() != key.public_key():
         raise certificates.CertificateError("the CA's certificate and key do not belong together")
+    if not root.not_valid_before_utc.timestamp() - CLOCK_SKEW <= now <= root.not_valid_after_utc.timestamp():
+        raise certificates.CertificateError("the CA's certificate has expired or is not yet valid")
 
 
-def _check_issued(certificate: x509.Certificate, root: x509.Certificate, begin: datetime.datetime) -> None:
-    """Check that a client would accept the certificate, in particular under the CA's name constraints."""
-    try:
-        certificate.verify_directly_issued_by(root)
-        policy = PolicyBuilder().store(Store([root])).time(begin + datetime.timedelta(minutes=2))
-        policy.build_client_verifier().verify(certificate, [])
-    except (VerificationError, InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError) as error:
-        raise certificates.CertificateError(f"the CA may not sign this certificate: {error}") from None
+def _check_extensions(root: x509.Certificate, names: list[x509.GeneralName]) -> None:
+    """Check that the CA may sign for these names.
+
+    The verifier of `cryptography` has the rules for public certificates, which many private CAs do not meet.
+    """
+    for extension in root.extensions:
+        value, problem = extension.value, ""
+        if isinstance(value, x509.KeyUsage) and not value.key_cert_sign:
+            problem = "its key usage lacks keyCertSign"
+        elif isinstance(value, x509.ExtendedKeyUsage) and _TLS_USAGES.isdisjoint(value):
+            problem = "its extended key usage excludes TLS"
+        elif isinstance(value, x509.NameConstraints):
+            refused = ", ".join(str(name.value) for name in names if not _is_permitted(name, value))
+            problem = refused and f"its name constraints exclude {refused}"
+        if problem:
+            raise certificates.CertificateError(f"the CA may not sign this certificate: {problem}")
+
+
+def _is_permitted(name: x509.GeneralName, constraints: x509.NameConstraints) -> bool:
+    permitted, excluded = (
+        [_is_within(name, subtree) for subtree in subtrees or () if type(subtree) is type(name)]
+        for subtrees in (constraints.permitted_subtrees, constraints.excluded_subtrees)
+    )
+    return (any(permitted) or not permitted) and not any(excluded)
+
+
+def _is_within(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
+    """Return whether an address is in a network, or a name in a domain; `.example` has only subdomains."""
+    if isinstance(name, x509.IPAddress):
+        return name.value in subtree.value
+    host, domain = str(name.value).lower(), str(subtree.value).lower()
+    return domain in ("", host) or host.endswith(f".{domain.removeprefix('.')}")
 
 
 def _name(common_name: str) -> x509.Name:
@@ -169,8 +200,8 @@ def _validity(now: float, days: int) -> tuple[datetime.datetime, datetime.dateti
     """Return a validity period that starts a minute ago, to allow for clock skew."""
     if not 1 <= days <= MAX_DAYS:
         raise certificates.CertificateError(f"days must be between 1 and {MAX_DAYS}, not {days}")
-    begin = datetime.datetime.fromtimestamp(int(now) - 60, datetime.UTC)
-    return begin, begin + datetime.timedelta(days=days, minutes=1)
+    begin = datetime.datetime.fromtimestamp(int(now) - CLOCK_SKEW, datetime.UTC)
+    return begin, begin + datetime.timedelta(days=days, seconds=CLOCK_SKEW)
 
 
 def _key_usage(authority: bool) -> x509.KeyUsage:

@@ -22,7 +22,7 @@ def create_ca(flags: Flags) -> int:
     domain = flags["domain"]
     constraints: tuple[str, ...] = ()
     if flags["name-constraint"]:
-        constraints = tuple(dict.fromkeys((*flags["additional-name-constraint"], "localhost", domain)))
+        constraints = tuple(dict.fromkeys((*_read_names(flags, "additional-name-constraint"), "localhost", domain)))
     elif flags["additional-name-constraint"]:
         return fail("-additional-name-constraint has no effect without -name-constraint")
     certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
@@ -62,8 +62,8 @@ def create_certificate(flags: Flags) -> int:
         datacenter,
         domain,
         flags["node"],
-        tuple(flags["additional-dnsname"]),
-        tuple(flags["additional-ipaddress"]),
+        _read_names(flags, "additional-dnsname"),
+        _read_names(flags, "additional-ipaddress"),
         flags["days"],
     )
     if role == "server":
@@ -97,9 +97,14 @@ def _check_flags(flags: Flags) -> str:
     return ""
 
 
+def _read_names(flags: Flags, flag: str) -> tuple[str, ...]:
+    """Return a flag's values without surrounding spaces, and without the empty ones that unset variables leave."""
+    return tuple(filter(None, map(str.strip, flags[flag])))
+
+
 def _read_pem(path: Path) -> str:
     with path.open("rb") as file:
-        return file.read(MAX_FILE).decode("ascii")
+        return file.read(MAX_FILE).decode("ascii", "ignore")  # Any text may surround the PEM blocks.
 
 
 def _save_pair(pair: CertificateAndKey, certificate: Path, key: Path) -> int:
