@@ -131,7 +131,7 @@ def common_protocol(lookup: Lookup, default: str = DEFAULT_PROTOCOL) -> str:
         if isinstance(protocol, float) and protocol.is_integer():
             protocol = int(protocol)
         if isinstance(protocol, str | int | float) and protocol != "":
-            return str(protocol)
+            return str(protocol).lower()
     return default
 
 

@@ -379,7 +379,7 @@ class Draft:
             self.names = document.names
             defaults = documented[service] or ServiceConfigEntry()
             declared = {item.name for item in defaults.ports or ()}
-            is_inherited = (defaults.protocol or common.get("protocol")) in L7_PROTOCOLS
+            is_inherited = (defaults.protocol or str(common.get("protocol")).lower()) in L7_PROTOCOLS
             undeclared = [] if is_inherited else [name for name in named if name not in declared]
             kept = [name for name in undeclared if self.names.protocol(service, name) not in L7_PROTOCOLS]
             with reporting_refusal():

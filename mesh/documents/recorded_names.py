@@ -299,9 +299,8 @@ def configured_protocol(lookup: Lookup, service: str, port: str = "") -> str:
         lookup(EntryKind.PROXY_DEFAULTS, "global"),
     )
     ports = {item.name: item.protocol for item in getattr(defaults, "ports", None) or ()}
-    default_protocol = getattr(defaults, "protocol", "") or str(
-        (getattr(proxy_defaults, "config", None) or {}).get("protocol", "")
-    )
+    common = getattr(proxy_defaults, "config", None) or {}
+    default_protocol = getattr(defaults, "protocol", "") or str(common.get("protocol", "")).lower()
     if not default_protocol:
         return ports.get(port.lower(), "") or declared_protocol(defaults, port)
     return ports.get(port.lower(), "") or ("" if port and default_protocol not in L7_PROTOCOLS else default_protocol)

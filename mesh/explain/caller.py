@@ -235,7 +235,7 @@ class _ProxyCheck:
     def _call_path(self, upstream: Upstream) -> CallPath:
         protocol = (upstream.config or {}).get("protocol")
         peer = upstream.destination_peer
-        path = CallPath(upstream.datacenter, peer, protocol if isinstance(protocol, str) else "")
+        path = CallPath(upstream.datacenter, peer, protocol.lower() if isinstance(protocol, str) else "")
         proxy = self._with_defaults(upstream)
         if peer:
             return path._replace(gateway_mode=(proxy.upstreams or [upstream])[0].mesh_gateway.mode)

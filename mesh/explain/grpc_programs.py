@@ -61,7 +61,7 @@ def check_native_server(
 
 def check_handshake(proxy: NodeService, protocol: str, findings: Findings) -> None:
     """Report a proxy that a gRPC program cannot call; `protocol` is that of its service."""
-    protocol = str((proxy.proxy.config or {}).get("protocol") or protocol)
+    protocol = str((proxy.proxy.config or {}).get("protocol") or protocol).lower()
     if protocol not in HTTP2_PROTOCOLS:
         text = f"{proxy.id} does not select HTTP/2 in its handshake, as gRPC requires: its protocol is {protocol}"
         findings.fault("grpc-needs-protocol", text)

@@ -88,7 +88,7 @@ def _list_cases(
     for instance in instances or [NodeService(service=service.name, namespace=service.namespace)]:
         selected = select(entries, workload_of(instance) or Workload(service.name, service.namespace))
         number = find_port_number(instance.proxy.local_service_ports, port) or instance.proxy.local_service_port
-        own_protocol = "" if port else str((instance.proxy.config or {}).get("protocol") or "")
+        own_protocol = "" if port else str((instance.proxy.config or {}).get("protocol") or "").lower()
         is_http = isinstance(chain, Unknown) or (own_protocol or chain.protocol) in L7_PROTOCOLS
         if is_grpc_program(instance):
             number, is_http = find_port_number(instance.ports, port) or instance.port, True

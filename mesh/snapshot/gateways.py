@@ -380,7 +380,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     for egress in _list_egresses(draft, link.service, trust_domain, outside, resolver):
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
-        protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.string("protocol"))
+        protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.protocol)
         cluster = Cluster(
             name,
             service,

@@ -114,12 +114,12 @@ def compose_ports(
     port_numbers = {
         item.name.lower(): item.port
         for item in proxy.local_service_ports or ()
-        if not item.default or protocols.string(item.name) not in ("", settings.string("protocol"))
+        if not item.default or protocols.string(item.name) not in ("", settings.protocol)
     }
     default_names = sorted({item.name.lower() for item in proxy.local_service_ports or ()} - port_numbers.keys())
     ports, tunnels = [], []
     for name, number in (("", proxy.local_service_port), *port_numbers.items()):
-        declared = (name and protocols.string(name)) or settings.string("protocol")
+        declared = (name and protocols.string(name)) or settings.protocol
         protocol, authorization = draft.protocol(declared), authorization_at(number)
         if authorization.policy_providers and declared in L7_PROTOCOLS and not draft.registration.reads_http:
             draft.add_problem("a workload-policy verifies tokens, which needs Envoy, so all calls are denied")
@@ -262,7 +262,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.remotes)
     alpn = () if is_declared and protocol == "http" else alpn_protocols(protocol)  # Callers use either version.
-    if not (port or draft.registration.reads_http) and settings.string("protocol") in HTTP2_PROTOCOLS:
+    if not (port or draft.registration.reads_http) and settings.protocol in HTTP2_PROTOCOLS:
         alpn = GRPC_ALPN
     tls = ServerTls(
         peers=peers,

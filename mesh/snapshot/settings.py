@@ -89,6 +89,11 @@ class Settings:
         self._report_invalid(name, "a text")
         return ""
 
+    @property
+    def protocol(self) -> str:
+        """The setting `protocol` in lower case, "" when it is not set."""
+        return self.string("protocol").lower()
+
     def choice(self, name: str, choices: Sequence[str]) -> str:
         """Return one of `choices`, or "" when it is not set."""
         value = self.string(name)

@@ -218,7 +218,7 @@ def peer_traffic(draft: Draft, upstream: Upstream, trust_domain: str, settings: 
     node = DiscoveryGraphNode(
         type="resolver", resolver=DiscoveryResolver(connect_timeout=timeout, default=True, target=peer)
     )
-    protocol = settings.string("protocol") or instances.protocol
+    protocol = settings.protocol or instances.protocol
     chain = CompiledDiscoveryChain(
         service_name=service,
         default=True,

@@ -73,7 +73,7 @@ class Upstreams:
                 custom=self._custom_listener(upstream, settings),
             )
         )
-        if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.string("protocol")):
+        if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.protocol):
             add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
 
     def filter_chains(self, upstream: Upstream, addresses: tuple[str, ...], dialed: int = 0) -> list[FilterChain]:
@@ -128,7 +128,7 @@ class Upstreams:
             upstream.destination_name,
             self._draft.datacenter,
             evaluate_in=upstream.datacenter or self._draft.datacenter,
-            protocol=settings.string("protocol") if self._draft.registration.reads_http else "tcp",
+            protocol=settings.protocol if self._draft.registration.reads_http else "tcp",
             connect_timeout=round((settings.milliseconds("connect_timeout_ms") or 0) * SECOND),
             gateway_mode=upstream.mesh_gateway.mode,
             port=upstream.destination_port.lower(),
@@ -158,7 +158,7 @@ class Upstreams:
         options = parse_upstream_options(settings)
         name = naming.service_sni(ServiceRef(upstream.destination_name), datacenter, self._trust_domain)
         name = naming.cluster_variant(name, PREPARED_QUERY)  # A service may have the query's name.
-        protocol = draft.protocol(settings.string("protocol"))
+        protocol = draft.protocol(settings.protocol)
         service = ServiceRef(result.service, result.namespace)
         identity = naming.service_uri(service, result.datacenter, self._trust_domain)
         server_name = naming.service_sni(service, result.datacenter, self._trust_domain)

@@ -87,7 +87,7 @@ def _exported_proxies(
         decisions=decisions,
         namespace_decisions=namespace_decisions or None,
         ports=ports or None,
-        protocol=settings.string("protocol") or "tcp",
+        protocol=settings.protocol or "tcp",
         sni=[find_server_name(exported, target, lookup, datacenter, peer, trust_domain)],
         spiffe_id=[
             naming.service_uri(service, datacenter, trust_domain),
@@ -142,7 +142,7 @@ def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> lis
     if any(service.kind != CONNECT_PROXY for service in services):
         return []  # A service with native mesh TLS accepts calls at the ports themselves.
     ports = [{port.name.lower(): port for port in served_ports(service)} for service in services]
-    protocols, default_protocol = settings.section(PORT_PROTOCOLS), settings.string("protocol") or "tcp"
+    protocols, default_protocol = settings.section(PORT_PROTOCOLS), settings.protocol or "tcp"
     return [
         PeeredPort(port.name, virtual_port(services[0], port), port.default, protocols.string(name) or default_protocol)
         for name, port in ports[0].items()

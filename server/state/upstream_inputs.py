@@ -135,7 +135,7 @@ class UpstreamInputs:
             name = proxy.destination_service_name
             if address := (service.tagged_addresses or {}).get(CLUSTER):
                 accepts_plain = proxy.mode != TRANSPARENT or proxy.mutual_tls_mode == PERMISSIVE
-                rest = False, address.address, accepts_plain, str((proxy.config or {}).get("protocol") or "")
+                rest = False, address.address, accepts_plain, str((proxy.config or {}).get("protocol") or "").lower()
         elif service.connect.native and is_grpc_program(service):
             address = (service.tagged_addresses or {}).get(CLUSTER)
             rest = False, address.address if address else None, False, "grpc"

@@ -159,7 +159,7 @@ class EgressChains:
             return
         label = naming.service_label(name, namespace)
         settings = Settings(defaults.proxy_config, f"service {label}", draft.add_problem)
-        protocol, port = draft.protocol(settings.string("protocol")), self._port(defaults.destination.port)
+        protocol, port = draft.protocol(settings.protocol), self._port(defaults.destination.port)
         gateways = draft.instances(Endpoints(name, datacenter, namespace=namespace)).endpoints
         identity = naming.service_uri(service, datacenter, self._trust_domain)
         for address in defaults.destination.addresses or ():

@@ -77,5 +77,5 @@ def _add_listener(draft: Draft, local: Cluster) -> tuple[WeightedCluster]:
 
 def _has_explicit_protocol(draft: Draft, port: str) -> bool:
     """Return whether an entry or the registration sets one. Beside declared ports, the others are declared as TCP."""
-    protocol = (port and draft.settings.section(PORT_PROTOCOLS).string(port)) or draft.settings.string("protocol")
+    protocol = (port and draft.settings.section(PORT_PROTOCOLS).string(port)) or draft.settings.protocol
     return bool(protocol) and not (protocol == "tcp" and draft.settings.section(DECLARED_PROTOCOLS).items())
