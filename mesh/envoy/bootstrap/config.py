@@ -45,17 +45,22 @@ class Address(NamedTuple):
     port: int
 
     @property
-    def is_host_name(self) -> bool:
-        """Whether the host has to be resolved."""
+    def is_ip(self) -> bool:
+        """Whether the host is an IP address."""
         try:
             ipaddress.ip_address(self.host)
         except ValueError:
-            return bool(self.port)
-        return False
+            return False
+        return True
+
+    @property
+    def is_host_name(self) -> bool:
+        """Whether the host has to be resolved."""
+        return bool(self.port) and not self.is_ip
 
     def to_message(self) -> dict[str, Any]:
         """Return the address as Envoy's JSON."""
-        if not self.port:
+        if not self.port and not self.is_ip:
             return {"pipe": {"path": self.host}}
         return {"socket_address": {"address": self.host, "port_value": self.port}}
 
@@ -208,7 +213,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     if merged:
         backend = Address("127.0.0.1", bootstrap.metrics_backend)
         clusters.append(_cluster("prometheus_backend", backend, "5s", **_http_options(bootstrap, 1)))
-    if len(listeners) > merged:
+    if len(listeners) > merged and all(cluster.get("name") != "self_admin" for cluster in clusters):
         clusters.append(_cluster("self_admin", bootstrap.admin, "5s", **_http_options(bootstrap, 1)))
     if bootstrap.service_metrics is not None and settings.get("envoy_prometheus_bind_addr"):
         clusters.append(_cluster("service_metrics", bootstrap.service_metrics, "5s", **_http_options(bootstrap, 1)))
@@ -239,6 +244,8 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     if bootstrap.whole_host:
         metadata[WHOLE_HOST] = "true"
     if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:
+        if not bootstrap.admin.port:
+            raise BootstrapError("-admin-bind: this proxy needs a fixed port, so that the agent can protect it")
         metadata[ADMIN_ADDRESS] = f"{bootstrap.admin.host}:{bootstrap.admin.port}"
     document: dict[str, Any] = {
         "admin": _admin_log_settings(bootstrap) | {"address": bootstrap.admin.to_message()},
@@ -255,12 +262,12 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     if sinks:
         document["stats_sinks"] = sinks
     document["stats_config"] = _parse_object(settings, "envoy_stats_config_json") or {
-        "stats_tags": [*_custom_tags(settings), *_consul_tags(bootstrap)],
+        "stats_tags": _stats_tags(bootstrap),
         "use_all_default_tags": True,
     }
     if settings.get("envoy_stats_flush_interval"):
         document["stats_flush_interval"] = str(settings["envoy_stats_flush_interval"])
-    elif directory:
+    elif directory and len(sinks) == 1:  # The interval applies to all sinks.
         document["stats_flush_interval"] = "60s"
     tracing = _parse_object(settings, "envoy_tracing_json")
     if tracing:
@@ -440,20 +447,20 @@ def _add_script(listener: dict[str, Any], code: str) -> None:
 
 
 def _metrics_tls(ca_file: str, ca_path: str, certificate: str, key: str) -> dict[str, Any]:
-    trusted = {"filename": ca_file} if ca_file else {"watched_directory": {"path": ca_path}}
+    validation = {"trusted_ca": {"filename": ca_file}} if ca_file else {"watched_directory": {"path": ca_path}}
     context = {
         "tls_certificates": [{"certificate_chain": {"filename": certificate}, "private_key": {"filename": key}}],
-        "validation_context": {"trusted_ca": trusted},
+        "validation_context": validation,
     }
     tls = {"@type": f"{_TYPE}extensions.transport_sockets.tls.v3.DownstreamTlsContext", "common_tls_context": context}
     return {"name": "tls", "typedConfig": tls}
 
 
-def bind_address(key: str, text: str) -> Address:
+def bind_address(key: str, text: str, min_port: int = 1) -> Address:
     """Parse an `address:port` to listen on. Raises BootstrapError that names the key."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
-    if not host or not port.isdigit() or not 0 < int(port) < 65536:
+    if not host or not port.isdecimal() or not min_port <= int(port[:6]) < 65536:
         raise BootstrapError(f"{key}: must be address:port, not {text!r}")
     return Address(host, int(port))
 
@@ -492,23 +499,26 @@ def _collector_sink() -> dict[str, Any]:
 def _sink_address(key: str, text: str) -> Address:
     try:
         parts = urlsplit(text)
-        if parts.scheme == "unix" and "dog" in key and parts.path:
+        if parts.scheme == "unix" and parts.path:
             return Address(parts.path, 0)
         if parts.scheme == "udp" and parts.hostname:
             host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname
             return Address(str(ipaddress.ip_address(host)), parts.port or 8125)
     except ValueError:
         pass
-    raise BootstrapError(f"{key}: must be udp://ADDRESS:PORT{' or unix://PATH' if 'dog' in key else ''}, not {text!r}")
+    raise BootstrapError(f"{key}: must be udp://ADDRESS:PORT or unix://PATH, not {text!r}")
 
 
-def _custom_tags(settings: Mapping[str, Any]) -> list[dict[str, str]]:
-    tags = []
-    for text in settings.get("envoy_stats_tags") or ():
+def _stats_tags(options: Bootstrap) -> list[dict[str, str]]:
+    """Return the tags in `envoy_stats_tags`, and the built-in ones that they do not replace."""
+    texts = options.settings.get("envoy_stats_tags") or []
+    custom = {}
+    for text in texts if isinstance(texts, list | tuple) else [texts]:
         name, equals, value = str(text).partition("=")
-        if equals:
-            tags.append({"tag_name": name, "fixed_value": value})
-    return tags
+        if name:
+            custom[name.lower()] = value if equals else "1"
+    built_in = [tag for tag in _consul_tags(options) if tag["tag_name"] not in custom]
+    return [{"tag_name": name, "fixed_value": value} for name, value in custom.items()] + built_in
 
 
 def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:

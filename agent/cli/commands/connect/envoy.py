@@ -11,19 +11,24 @@ from typing import Any, NoReturn
 
 from agent.cli.client import create_client
 from agent.cli.commands import COMMANDS
-from agent.cli.commands.connect.envoy_admin import format_admin, list_envoys, parse_admin_bind, reserve_address
+from agent.cli.commands.connect.envoy_admin import (
+    choose_port,
+    format_admin,
+    list_envoys,
+    parse_admin_bind,
+    reserve_address,
+)
 from agent.cli.commands.connect.envoy_grpc import GrpcPort, check_grpc_port, find_grpc_port
 from agent.cli.commands.connect.envoy_hot_restart import drain_options, next_epoch, parent_command, restart_options
 from agent.cli.commands.connect.envoy_unit import UNIT_FLAGS, enable_unit
-from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, register_gateway
-from agent.cli.commands.connect.proxy import find_sidecar
+from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, read_address, register_gateway, to_ready_address
+from agent.cli.commands.connect.proxy import fetch_proxy, find_sidecar
 from agent.cli.commands.connect.service_token import is_stored_token, obtain_service_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, default_values
 from agent.cli.output import fail
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
 from mesh import naming, telemetry_socket
 from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import (
@@ -38,6 +43,7 @@ from mesh.envoy.bootstrap.config import (
 from mesh.envoy.versions import MIN_RELEASE, Release, format_release
 from mesh.proxy_code import KEY_HOLDING_KINDS
 from model.go.errors import go_text
+from model.kinds import ServiceKind
 from model.namespaces import DEFAULT_NAMESPACE, spelled, stored
 from model.operating_system import open_anonymous_file
 
@@ -74,7 +80,7 @@ def _run_as_unit(flags: Flags) -> int:
     if flags["admin-bind"]:
         parse_admin_bind(flags["admin-bind"])
     api = create_client(flags)
-    sidecar = _fetch_proxy(api, find_sidecar(api, flags["sidecar-for"]), "")
+    sidecar = fetch_proxy(api, find_sidecar(api, flags["sidecar-for"]), "")
     _check_permission(api, sidecar)
     check_grpc_port(flags, find_grpc_port(flags, api))
     return enable_unit(flags, api, sidecar)
@@ -90,6 +96,8 @@ def _run_envoy(flags: Flags) -> NoReturn:
     label = naming.service_label(settings.proxy_id, settings.namespace)
     if not flags["admin-bind"]:
         settings = settings._replace(admin=_choose_admin(settings, label, words))
+    elif not settings.admin.port:
+        settings = settings._replace(admin=choose_port(settings.admin))
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)
@@ -133,7 +141,7 @@ def _check_flags(flags: Flags) -> str:
     kind = _gateway_kind(flags)
     if flags["systemd"]:
         return _check_unit_flags(flags)
-    if flags["bootstrap"] and flags.arguments:
+    if flags["bootstrap"] and flags.arguments and "--" not in flags.words:
         return "arguments after the flags are for Envoy, which -bootstrap does not start"
     if kind and kind not in GATEWAYS:
         return f"Gateway must be one of: {', '.join(GATEWAYS)}"
@@ -149,11 +157,8 @@ def _check_flags(flags: Flags) -> str:
         return "'-host' runs the sidecars of all namespaces that its token may write, and takes no -namespace"
     if flags["node-name"] and not flags["proxy-id"]:
         return "'-node-name' requires '-proxy-id'"
-    tls = [
-        flags[name]
-        for name in ("prometheus-ca-file", "prometheus-ca-path", "prometheus-cert-file", "prometheus-key-file")
-    ]
-    if any(tls) and not ((tls[0] or tls[1]) and tls[2] and tls[3]):
+    tls = _read_metrics_tls(flags)
+    if tls and not ((tls[0] or tls[1]) and tls[2] and tls[3]):
         return (
             "Must provide a CA (-prometheus-ca-file or -prometheus-ca-path), -prometheus-cert-file, and "
             "-prometheus-key-file to enable TLS for prometheus metrics"
@@ -168,6 +173,17 @@ def _check_unit_flags(flags: Flags) -> str:
     if others := others + flags.arguments:
         return f"-systemd cannot pass {others[0]} to the unit: add it to ExecStart with `systemctl edit`"
     return "" if flags["sidecar-for"] else "-systemd requires -sidecar-for"
+
+
+def _read_metrics_tls(flags: Flags) -> tuple[str, str, str, str] | None:
+    files = tuple(flags[f"prometheus-{name}"] for name in ("ca-file", "ca-path", "cert-file", "key-file"))
+    return files if any(files) else None
+
+
+def _read_settings(flags: Flags, proxy: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of a proxy or of `proxy-defaults`, with their keys in lower case."""
+    settings = {} if flags["no-central-config"] else proxy.get("Config") or {}
+    return {key.lower(): settings[key] for key in sorted(settings)}  # Of two spellings, the lower-case one wins.
 
 
 def _gateway_kind(flags: Flags) -> str:
@@ -193,7 +209,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         registered = proxy_id or source
         address = register_gateway(api, flags, kind, registered)
         if kind == "ingress" and ready is None:
-            ready = address
+            ready = to_ready_address(address)
     if not proxy_id and sidecar_for:
         proxy_id = find_sidecar(api, sidecar_for)
     elif registered:
@@ -202,35 +218,37 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         proxy_id = find_gateway(api, GATEWAYS[kind])
     if not proxy_id:
         raise CommandError("No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required")
-    service = _fetch_proxy(api, proxy_id, flags["node-name"])
+    service = fetch_proxy(api, proxy_id, flags["node-name"])
     proxy = service.get("Proxy") or {}
+    settings = _read_settings(flags, proxy)
+    is_ingress = service["Kind"] == ServiceKind.INGRESS_GATEWAY if flags["node-name"] else kind == "ingress"
+    if is_ingress and ready is None and not settings.get("envoy_ready_bind_addr"):
+        ready = to_ready_address(read_address(flags))
     if not flags["bootstrap"] and not flags["node-name"]:
         _check_permission(api, service)
+    elif not api.token and api.request("GET", "/v1/acl/token/self").status == 403:
+        print("No ACL token was provided to Envoy, but ACLs are enabled: set -token-file", file=sys.stderr)
     agent, authorities = find_grpc_port(flags, api)
-    files = tuple(
-        flags[name]
-        for name in ("prometheus-ca-file", "prometheus-ca-path", "prometheus-cert-file", "prometheus-key-file")
-    )
     return Bootstrap(
         proxy_id=service.get("ID") or proxy_id,
         service=proxy.get("DestinationServiceName") or service.get("Service") or proxy_id,
         datacenter=service.get("Datacenter") or api.get("/v1/agent/self")["Config"]["Datacenter"],
         agent=agent,
         admin=admin,
-        settings={} if flags["no-central-config"] else proxy.get("Config") or {},
+        settings=settings,
         token=_choose_token(flags, api, service),
         sidecar_for=proxy.get("DestinationServiceID") or "",
         source=source,
         node=flags["node-name"],
         holds_keys=service.get("Kind") in KEY_HOLDING_KINDS,
         agent_ca=authorities,
-        admin_log=flags["admin-access-log-path"],
+        admin_log=flags["admin-access-log-path"] or os.devnull,
         access_logs=proxy.get("AccessLogs") or {},
         ready=ready,
         old_tags=not flags["omit-deprecated-tags"],
         metrics_backend=flags["prometheus-backend-port"],
         metrics_path=flags["prometheus-scrape-path"],
-        metrics_tls=files if any(files) else None,
+        metrics_tls=_read_metrics_tls(flags),
         namespace=stored(service.get("Namespace") or ""),
     )
 
@@ -251,14 +269,17 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
         datacenter=agent_info["Config"]["Datacenter"],
         agent=agent,
         admin=admin,
-        settings=defaults.get("Config") or {},
+        settings=_read_settings(flags, defaults),
         token=_choose_token(flags, api, {}),
         whole_host=True,
         agent_ca=authorities,
-        admin_log=flags["admin-access-log-path"],
+        admin_log=flags["admin-access-log-path"] or os.devnull,
         access_logs=defaults.get("AccessLogs") or {},
         ready=ready,
         old_tags=not flags["omit-deprecated-tags"],
+        metrics_backend=flags["prometheus-backend-port"],
+        metrics_path=flags["prometheus-scrape-path"],
+        metrics_tls=_read_metrics_tls(flags),
         hosts_namespaces=_has_namespaces(api),
     )
 
@@ -266,22 +287,6 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
 def _has_namespaces(api: ApiClient) -> bool:
     """Return whether the agent has namespaces; until then it refuses the parameter."""
     return api.request("GET", "/v1/agent/services", {"ns": DEFAULT_NAMESPACE}).status == 200
-
-
-def _fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
-    """Fetch a proxy's registration from the agent, or from the catalog if a node is given."""
-    if node:
-        response = api.get(f"/v1/catalog/node-services/{node}", **{"merge-central-config": True}) or {}
-        for service in response.get("Services") or ():
-            if service["ID"] == proxy_id:
-                return dict(service)
-        raise CommandError(
-            f"failed to fetch proxy config from catalog for node {node!r}: no service with the ID {proxy_id!r}"
-        )
-    try:
-        return dict(api.get(f"/v1/agent/service/{proxy_id}"))
-    except ApiError as error:
-        raise CommandError(f"failed fetch proxy config from local agent: {error}") from None
 
 
 def _check_permission(api: ApiClient, service: dict[str, Any]) -> None:

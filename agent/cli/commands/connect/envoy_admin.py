@@ -9,6 +9,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from agent.cli.commands.connect.envoy_grpc import resolve_address
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.blocking import send
@@ -24,8 +25,16 @@ TIMEOUT = 5.0
 
 
 def parse_admin_bind(text: str) -> Address:
-    """Parse the value of -admin-bind. Raises BootstrapError."""
-    return bind_address("-admin-bind", text.replace("localhost:", "127.0.0.1:"))
+    """Parse the value of -admin-bind; port 0 means any. Raises BootstrapError, CommandError."""
+    host, port = bind_address("-admin-bind", text.replace("localhost:", "127.0.0.1:"), min_port=0)
+    return Address(resolve_address(host, "admin bind"), port)
+
+
+def choose_port(admin: Address) -> Address:
+    """Return the address with a free port. Envoy could choose one, but its listeners for metrics must know it."""
+    with socket.socket(socket.AF_INET6 if ":" in admin.host else socket.AF_INET) as listener:
+        listener.bind(admin)
+        return admin._replace(port=listener.getsockname()[1])
 
 
 def format_admin(admin: Address) -> str:
@@ -74,14 +83,14 @@ def list_envoys() -> dict[Address, dict[str, Any]]:
     }
 
 
-def find_admin(flags: Flags, address_flag: str) -> str:
+def find_admin(flags: Flags, address_flag: str, default: str = "") -> str:
     """Return the admin address that a command is about: the flag's, that of -sidecar-for, or else the default.
 
     Raises CommandError.
     """
     service_id = flags["sidecar-for"]
     if flags[address_flag] or not service_id:
-        return str(flags[address_flag] or format_admin(DEFAULT_ADMIN))
+        return str(flags[address_flag] or default or format_admin(DEFAULT_ADMIN))
     namespace = flags["namespace"] or os.environ.get("CONSUL_NAMESPACE", "")
     matches = [
         format_admin(address)

@@ -37,13 +37,14 @@ def find_grpc_port(flags: Flags, api: ApiClient) -> GrpcPort:
     """Return the port in flags or environment, or else one that the agent offers. Raises CommandError, ApiError."""
     text, authorities = _read_grpc_address(flags), _read_authorities(flags, "grpc-ca", "CONSUL_GRPC_CA")
     if text.startswith("unix://"):
-        return GrpcPort(Address(text.removeprefix("unix://"), 0), None)
+        return GrpcPort(Address(text.removeprefix("unix://"), 0), authorities or None)
     if text:
         scheme, separator, remainder = text.partition("://")
         host, _, port_text = (remainder if separator else text).rpartition(":")
         if not host or not port_text.isdecimal() or not 0 < int(port_text) < 65536:
             raise CommandError(f"Invalid Consul Address: {text!r} must be host:port")
-        address, is_secure = Address(_resolve_host(host.strip("[]")), int(port_text)), scheme == "https"
+        address = Address(resolve_address(host.strip("[]"), "agent"), int(port_text))
+        is_secure = scheme.lower() == "https"
         offered = (_fetch_ports(api)[0] or []) if is_secure and not authorities else []
     else:
         offered = _require_ports(flags, api)
@@ -123,25 +124,29 @@ def _choose_host(port: dict[str, Any]) -> str:
     return str(min(hosts, key=lambda host: not ipaddress.ip_address(host).is_loopback))
 
 
-def _resolve_host(host: str) -> str:
-    """Resolve a host name; Envoy accepts only addresses here."""
+def resolve_address(host: str, purpose: str) -> str:
+    """Resolve a host name; Envoy accepts only addresses here. Raises CommandError, which names `purpose`."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
         pass
     try:
         infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except OSError:
-        raise CommandError(f"Failed to resolve agent address: lookup {host}: no such host") from None
+    except (OSError, UnicodeError):
+        raise CommandError(f"Failed to resolve {purpose} address: lookup {host}: no such host") from None
     return str(min(infos, key=lambda info: info[0])[4][0])
 
 
 def _read_authorities(flags: Flags, flag_prefix: str, variable_prefix: str) -> str:
     file = flags[f"{flag_prefix}-file"] or os.environ.get(f"{variable_prefix}CERT", "")
     directory = flags[f"{flag_prefix}-path"] or os.environ.get(f"{variable_prefix}PATH", "")
+    if not file and not directory:
+        return ""
     try:
-        files = [Path(file)] if file else sorted(Path(directory).iterdir()) if directory else []
-        return "".join(path.read_text() for path in files)
+        files = [Path(file)] if file else sorted(path for path in Path(directory).rglob("*") if path.is_file())
+        if not files:
+            raise CommandError(f"Error loading CA path: no files found in {directory}")
+        return "".join(path.read_text().removesuffix("\n") + "\n" for path in files)
     except (OSError, ValueError) as error:
         raise CommandError(f"Error loading CA File: {go_text(error)}") from None
 
@@ -152,6 +157,8 @@ def check_grpc_port(flags: Flags, port: GrpcPort, client: str = "Envoy") -> None
     An address that the user gave may be a tunnel that opens later, so it is only a warning if that is closed.
     """
     if not port.address.port:
+        if port.authorities is not None:
+            _check_secure_socket(port)
         return
     subject = f"The agent's gRPC port {format_address(*port.address)}"
     try:
@@ -165,6 +172,15 @@ def check_grpc_port(flags: Flags, port: GrpcPort, client: str = "Envoy") -> None
     with connection:
         if problem := _test_connection(connection, port.authorities):
             raise CommandError(f"{subject} {problem}")
+
+
+def _check_secure_socket(port: GrpcPort) -> None:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(TIMEOUT)
+        if connection.connect_ex(port.address.host) == 0 and _test_connection(connection, port.authorities):
+            raise CommandError(
+                f"TLS fails at the gRPC socket {port.address.host}: {_SET_CA}, or unset them for plain gRPC"
+            )
 
 
 def _test_connection(connection: socket.socket, authorities: str | None) -> str:

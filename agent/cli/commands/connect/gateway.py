@@ -1,14 +1,17 @@
 """Finds and registers gateways for the command line."""
 
 import ipaddress
+import sys
 from typing import Any
 
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from agent.config.interfaces import list_host_addresses
 from agent.config.template import is_template, render
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh.envoy.bootstrap.config import Address
-from model.go.durations import SECOND
+from model.go.errors import format_address
 from model.go.template import TemplateError
 from model.kinds import ServiceKind
 
@@ -21,6 +24,7 @@ GATEWAYS = {
 """Kinds of gateways by their short names. They are also the default names of services."""
 DEFAULT_PORT = 8443
 """The port of a gateway whose address has none."""
+_LOOPBACK = "127.0.0.1"
 
 
 def find_gateway(api: ApiClient, kind: str) -> str:
@@ -42,46 +46,69 @@ def register_gateway(api: ApiClient, flags: Flags, kind: str, proxy_id: str) -> 
     An API gateway has no check, as its ports depend on its configuration entry.
     """
     name = flags["service"] or GATEWAYS[kind]
-    address = (
-        _parse_address("-address", flags["address"])
-        if flags["address"]
-        else Address(_fetch_agent_address(api), DEFAULT_PORT)
-    )
-    tagged_addresses = {"lan": _to_tagged_address(address)}
-    if flags["wan-address"]:
-        tagged_addresses["wan"] = _to_tagged_address(_parse_address("-wan-address", flags["wan-address"]))
-    settings: dict[str, Any] = {}
-    if flags["bind-address"]:
-        settings["envoy_gateway_no_default_bind"] = True
-        settings["envoy_gateway_bind_addresses"] = {
-            address_name: _to_tagged_address(_parse_address(f"-bind-address {address_name}", text))
-            for address_name, text in flags["bind-address"].items()
-        }
-    host = f"[{address.host}]" if ":" in address.host else address.host
+    address = read_address(flags) if flags["address"] else Address(_fetch_agent_address(api), DEFAULT_PORT)
+    wan_address = _parse_address("-wan-address", flags["wan-address"])
+    tagged = {"lan": address, "wan": wan_address}
     registration = {
         "Kind": GATEWAYS[kind],
         "ID": proxy_id,
         "Name": name,
         "Address": address.host,
         "Port": address.port,
-        "TaggedAddresses": tagged_addresses,
+        "TaggedAddresses": {tag: _to_tagged_address(item) for tag, item in tagged.items() if item.host},
         "Meta": {"consul-wan-federation": "1"} if flags["expose-servers"] else {},
-        "Proxy": {"Config": settings},
+        "Proxy": {"Config": _compose_bind_settings(flags, wan_address)},
     }
     if kind != "api":
         registration["Check"] = {
             "Name": f"{GATEWAYS[kind]} listening",
-            "TCP": f"{host}:{address.port}",
+            "TCP": format_address(address.host or _LOOPBACK, address.port),
             "Interval": "10s",
-            "DeregisterCriticalServiceAfter": f"{flags['deregister-after-critical'] // SECOND}s",
+            "DeregisterCriticalServiceAfter": flags["deregister-after-critical"],
         }
     api.put("/v1/agent/service/register", registration)
+    if not flags["bootstrap"]:
+        print(f"Registered service: {name}")
     return address
+
+
+def read_address(flags: Flags) -> Address:
+    """Return the value of -address; its host may be empty. Raises CommandError."""
+    return _parse_address("-address", flags["address"])
+
+
+def to_ready_address(address: Address) -> Address:
+    """Return where an ingress gateway with this address serves /ready."""
+    return address if address.is_ip else address._replace(host=_LOOPBACK)
+
+
+def _compose_bind_settings(flags: Flags, wan_address: Address) -> dict[str, Any]:
+    """Return the proxy settings that say where the gateway listens. Raises CommandError."""
+    if flags["bind-address"]:
+        binds = {name: _parse_address(f"-bind-address {name}", text) for name, text in flags["bind-address"].items()}
+        if not all(bind.is_ip for bind in binds.values()):
+            raise CommandError("-bind-address: must be NAME=IP or NAME=IP:PORT")
+        addresses = {name: _to_tagged_address(bind) for name, bind in binds.items()}
+        return {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_addresses": addresses}
+    address, local_hosts = read_address(flags), {str(item.ip) for item in list_host_addresses()}
+    if {address.host, wan_address.host} <= local_hosts:
+        return {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_tagged_addresses": True}
+    if address.host not in {"", "0.0.0.0", "::", *local_hosts}:
+        problem = f"-address: {address.host} is not an IP address of this host; set -bind-address to listen elsewhere"
+        if address.is_host_name:
+            raise CommandError(problem)
+        print(f"Warning: {problem}", file=sys.stderr)  # Envoy may run on another host, or use a floating address.
+    return {}
 
 
 def _fetch_agent_address(api: ApiClient) -> str:
-    address: str = api.get("/v1/agent/self")["Member"]["Addr"]
-    return address
+    """Return the agent's address; "" if the token may not read it. Raises ApiError."""
+    try:
+        return str(api.get("/v1/agent/self")["Member"]["Addr"])
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        return ""
 
 
 def _to_tagged_address(address: Address) -> dict[str, Any]:
@@ -89,23 +116,19 @@ def _to_tagged_address(address: Address) -> dict[str, Any]:
 
 
 def _parse_address(flag: str, text: str) -> Address:
-    """Parse `IP`, `IP:PORT` or `[IP]:PORT`, with templates for addresses. Raises CommandError."""
+    """Parse `IP` or `HOST:PORT`, with templates for addresses; both parts may be empty. Raises CommandError."""
     if is_template(text):
         try:
-            from agent.config.interfaces import list_host_addresses
-
             text = render(text, tuple(list_host_addresses()))
         except TemplateError as error:
             raise CommandError(f"{flag}: unable to parse address template {text!r}: {error}") from None
-    host, port = text, str(DEFAULT_PORT)
-    if text.count(":") == 1 or text.startswith("["):
-        host, _, port = text.rpartition(":")
-        if text.endswith("]"):
-            host, port = text, str(DEFAULT_PORT)
+    has_port = text.count(":") == 1 or "]:" in text
+    host, port = text.rsplit(":", 1) if has_port else (text, "")
     try:
-        address = Address(str(ipaddress.ip_address(host.strip("[]"))), int(port))
+        host = str(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
-        raise CommandError(f"{flag}: must be an IP address with or without a port, not {text!r}") from None
-    if not 0 < address.port < 65536:
+        if host and not has_port:
+            raise CommandError(f"{flag}: must be an IP address or HOST:PORT, not {text!r}") from None
+    if port and not (port.isdecimal() and 0 < int(port[:6]) < 65536):
         raise CommandError(f"{flag}: invalid port {port}")
-    return address
+    return Address(host, int(port or DEFAULT_PORT))

@@ -12,6 +12,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 from model.kinds import CONNECT_PROXY
 
@@ -35,7 +36,7 @@ def proxy(flags: Flags) -> int:
     print("==> Consul Connect proxy starting...", flush=True)
     registration = None
     proxy_reference: str | dict[str, Any] = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")
-    sidecar_for = flags["sidecar-for"] or os.environ.get("CONNECT_SIDECAR_FOR", "")
+    sidecar_for = flags["sidecar-for"] or ("" if proxy_reference else os.environ.get("CONNECT_SIDECAR_FOR", ""))
     try:
         if sidecar_for and not flags["proxy-id"]:
             proxy_reference = find_sidecar(api, sidecar_for)
@@ -109,6 +110,29 @@ def find_sidecar(api: ApiClient, service_id: str) -> str:
         joined = "\n  ".join(sorted(matches))
         raise CommandError(f"More than one sidecar proxy registered for {service_id}.\nUse -proxy-id:\n  {joined}")
     return str(matches[0])
+
+
+def fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
+    """Fetch a proxy's or gateway's registration from the agent, or from the catalog if a node is given.
+
+    Raises CommandError, ApiError.
+    """
+    if node:
+        response = api.get(f"/v1/catalog/node-services/{node}", **{"merge-central-config": True}) or {}
+        services = {service["ID"]: service for service in response.get("Services") or ()}
+        if proxy_id not in services:
+            raise CommandError(
+                f"failed to fetch proxy config from catalog for node {node!r}: no service with the ID {proxy_id!r}"
+            )
+        service = {**services[proxy_id], "Datacenter": response["Node"]["Datacenter"]}
+    else:
+        try:
+            service = api.get(f"/v1/agent/service/{proxy_id}")
+        except ApiError as error:
+            raise CommandError(f"failed fetch proxy config from local agent: {error}") from None
+    if not service.get("Kind"):
+        raise CommandError(f"service is not a Connect proxy or gateway: {proxy_id}")
+    return service
 
 
 def get_ca_config(flags: Flags) -> int:

@@ -9,10 +9,10 @@ _DRY_RUN = Flag(
 )
 _PARTITION = (*BOTH, PARTITION)
 _ADMIN_HELP = "Address of Envoy's admin interface. By default, that of -sidecar-for, or else 127.0.0.1:19000."
-_ADMIN = Flag("envoy-admin-endpoint", _ADMIN_HELP)
+_ADMIN = Flag("envoy-admin-endpoint", f"{_ADMIN_HELP} Also set by ENVOY_ADMIN_ENDPOINT.")
 _GRPC_PORT = (
     Flag("grpc-addr", "The agent's gRPC address. By default, the agent is asked. Also set by CONSUL_GRPC_ADDR."),
-    Flag("grpc-ca-file", "CA certificates (PEM) for -grpc-addr with https. Also set by CONSUL_GRPC_CACERT."),
+    Flag("grpc-ca-file", "CA certificates (PEM) for -grpc-addr with https or unix. Also set by CONSUL_GRPC_CACERT."),
     Flag("grpc-ca-path", "Directory of CA certificates for -grpc-addr. Also set by CONSUL_GRPC_CAPATH."),
 )
 _SIDECAR = (
@@ -230,7 +230,8 @@ Publishes a new key for the tokens of the Workload API, in all datacenters. The 
         ),
         """
 Adds the service to the gateway's configuration entry, and creates an intention that allows the gateway to call it. It
-fails if someone else changes the entry at the same time, or if the port already has another protocol.
+fails if someone else changes the entry at the same time, if the port already has another protocol, or if an intention
+between the two denies calls.
 
     $ lictor connect expose -service=web -ingress-gateway=edge -port=8888 -protocol=http -host=www.example.com
 """,
@@ -260,20 +261,23 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
         "run",
         "Runs Envoy as the proxy of a service, or as a gateway",
         (
-            Flag("address", "Address of the registered gateway: IP:PORT, or an address template."),
+            Flag(
+                "address",
+                "Address of the registered gateway: IP:PORT, :PORT, or an address template."
+                " An ingress gateway serves /ready there, even without -register.",
+            ),
             Flag("admin-access-log-path", "Access log of Envoy's admin interface.", default="/dev/null"),
             Flag(
                 "admin-bind",
                 "Address of Envoy's admin interface. By default, the first free port from 127.0.0.1:19000 on;"
-                " with -bootstrap, always that one.",
+                " with -bootstrap, always that one. Port 0 means any.",
             ),
             Flag("bind-address", "Address to listen on instead of -address: NAME=IP:PORT.", "map"),
             Flag("bootstrap", "Print the bootstrap configuration instead of running Envoy.", "bool", False),
             Flag(
                 "deregister-after-critical",
                 "Remove the registered gateway after its check has been critical for this time.",
-                "duration",
-                6 * 3600 * 1_000_000_000,
+                default="6h",
             ),
             Flag("enable-config-gen-logging", "Accepted for compatibility; no effect.", "bool", False),
             Flag("envoy-binary", "Envoy's binary. By default, the one on the PATH, or the one that came with lictor."),
@@ -300,8 +304,8 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
                 "count",
                 0,
             ),
-            Flag("prometheus-ca-file", "CA certificates (PEM) of clients that may read metrics."),
-            Flag("prometheus-ca-path", "Directory of CA certificates, like -prometheus-ca-file."),
+            Flag("prometheus-ca-file", "CA certificates (PEM) to verify those clients that present a certificate."),
+            Flag("prometheus-ca-path", "Accepted instead of -prometheus-ca-file; Envoy then verifies no client."),
             Flag("prometheus-cert-file", "Certificate for serving metrics over TLS."),
             Flag("prometheus-key-file", "Key of -prometheus-cert-file."),
             Flag("prometheus-scrape-path", "Path for metrics.", default="/metrics"),
@@ -314,7 +318,7 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
                 names="service-id",
             ),
             Flag("systemd", "Enable and start the unit lictor-envoy@ for -sidecar-for, and return.", "bool", False),
-            Flag("wan-address", "Address of the registered gateway for other datacenters: IP:PORT."),
+            Flag("wan-address", "Address of the registered gateway for other datacenters: HOST:PORT."),
         ),
         """
 Runs Envoy beside a service or as a gateway, and lets the agent configure it. Envoy must be on the PATH or
@@ -419,13 +423,22 @@ To replace a running proxy, start this command again beside it: it takes over th
         "Redirects a host's connections to its proxy",
         (
             Flag("consul-dns-ip", "Send all DNS queries to this address."),
-            Flag("consul-dns-port", "Port for -consul-dns-ip. By default, 53.", "count", 0),
+            Flag("consul-dns-port", "Redirect port 53 of -consul-dns-ip, or of 127.0.0.1, to this port.", "count", 0),
             Flag("dry-run", "Show the rules without changing anything.", "bool", False),
-            Flag("exclude-inbound-port", "Do not redirect connections to this port of the host.", "list"),
+            Flag(
+                "exclude-inbound-port",
+                "Do not redirect connections to this port of the host, or to FIRST:LAST.",
+                "list",
+            ),
             Flag("exclude-outbound-cidr", "Do not redirect connections to these addresses.", "list"),
-            Flag("exclude-outbound-port", "Do not redirect connections to this port of other hosts.", "list"),
+            Flag(
+                "exclude-outbound-port",
+                "Do not redirect connections to this port of other hosts, or to FIRST:LAST.",
+                "list",
+            ),
             Flag("exclude-uid", "Do not redirect connections of this user.", "list"),
             Flag("netns", "Path of the network namespace for the rules."),
+            Flag("node-name", "Node of -proxy-id, if that is registered only in the catalog."),
             Flag(
                 "proxy-id", "ID of a proxy in transparent mode that is registered with the agent.", names="service-id"
             ),
@@ -651,8 +664,11 @@ Connects to the ports that agents usually listen on, or to the given ports.
             FORMAT,
             _ADMIN,
             *_SIDECAR,
-            Flag("upstream-envoy-id", "Envoy ID of the upstream, from `lictor troubleshoot upstreams`."),
-            Flag("upstream-ip", "Address of the upstream, for transparent proxies."),
+            Flag(
+                "upstream-envoy-id",
+                "Envoy ID of the upstream, from `lictor troubleshoot upstreams`. Also set by UPSTREAM_ENVOY_ID.",
+            ),
+            Flag("upstream-ip", "Address of the upstream, for transparent proxies. Also set by UPSTREAM_IP."),
         ),
         """
 Checks Envoy's certificates, rejected configuration and failed connections, and whether it has a listener, a route, a
@@ -675,5 +691,7 @@ clusters behind them and whether the address is virtual.
 
     $ lictor troubleshoot upstreams
 """,
+        "",
+        BOTH,
     ),
 }
