@@ -7,6 +7,7 @@ import ipaddress
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Any, NamedTuple
 
 TABLE = "lictor_redirect"
@@ -43,7 +44,9 @@ class Redirection(NamedTuple):
     skip_networks: frozenset[str] = frozenset()
     skip_users: frozenset[str] = frozenset()
     dns_address: str = ""
+    """The server that gets all DNS queries, except those of the proxy and of `skip_users`."""
     dns_port: int = 53
+    """The server's port. Every user reaches it at port 53 of its address, which is 127.0.0.1 by default."""
     tcp_probes: frozenset[tuple[int, int]] = frozenset()
     """Pairs of ports. Connecting to the first succeeds if a program listens at the second, but no data passes."""
 
@@ -60,12 +63,16 @@ def compose_table(redirection: Redirection, sockets: str = "") -> str:
     """
     networks = sorted(_match_network(parse_network(address)) for address in {*_LOOPBACK, *redirection.skip_networks})
     connections = _parse_connections(sockets)
-    outgoing = [f"meta skuid {{ {', '.join(sorted({redirection.proxy_user, *redirection.skip_users}))} }} return"]
+    server = ipaddress.ip_address(redirection.dns_address or "127.0.0.1")
+    target = f"ip6 to [{server}]" if server.version == 6 else f"ip to {server}"
+    dns_rules = [f"{kind} dport 53 dnat {target}:{redirection.dns_port}" for kind in ("udp", "tcp")]
+    outgoing = []
+    if redirection.dns_port != 53:
+        outgoing += [f"{_match_network(parse_network(str(server)))} {rule}" for rule in dns_rules]
+    outgoing += [f"meta skuid {{ {', '.join(sorted({redirection.proxy_user, *redirection.skip_users}))} }} return"]
     outgoing += _skip_connections(connections, local="s", remote="d")
     if redirection.dns_address:
-        server = ipaddress.ip_address(redirection.dns_address)
-        target = f"ip6 to [{server}]" if server.version == 6 else f"ip to {server}"
-        outgoing += [f"{kind} dport 53 dnat {target}:{redirection.dns_port}" for kind in ("udp", "tcp")]
+        outgoing += dns_rules
     outgoing += [f"{network} return" for network in networks]
     outgoing += _skip_ports(redirection.skip_outbound_ports)
     outgoing.append(f"meta l4proto tcp redirect to :{redirection.outbound_port}")
@@ -134,7 +141,8 @@ def _match_network(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> st
 
 
 def _skip_ports(ports: Iterable[int]) -> list[str]:
-    numbers = ", ".join(map(str, sorted(ports)))
+    runs = ([port for _, port in run] for _, run in groupby(enumerate(sorted(ports)), lambda pair: pair[1] - pair[0]))
+    numbers = ", ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
     return [f"tcp dport {{ {numbers} }} return"] if numbers else []
 
 

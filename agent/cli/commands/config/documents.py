@@ -16,8 +16,8 @@ MAX_INPUT = 1 << 24
 """Maximum file size in bytes."""
 EXTENSIONS = (".hcl", ".json", ".yaml", ".yml")
 """The extensions of files in a directory that are read."""
-_YAML = re.compile(r"(?:[ \t\r]*(?:#.*)?\n)*[ \t]*(---|\[|- |[A-Za-z]+:\s)")
-"""Matches the start of YAML or of a JSON list; neither is valid HCL."""
+_YAML = re.compile(r"(?:[ \t\r]*(?:#.*)?\n)*[ \t]*(---|\[|- |[A-Za-z]+:\s|\{(?s:.*)\n---)")
+"""Matches the start of YAML, of a JSON list, or of JSON objects separated by `---`; none is valid HCL."""
 
 
 class SourceDocument(NamedTuple):

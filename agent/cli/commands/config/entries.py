@@ -12,6 +12,7 @@ from agent.cli.terminal import printable
 from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
+_CAS_NEEDS_ENTRY = "Error: -cas requires a single entry, and does not support documents"
 _PERMISSIVE = "allowenablingpermissivemutualtls"
 _SINGLETON_NAMES: dict[str, str] = {EntryKind.MESH: "mesh", EntryKind.PROXY_DEFAULTS: "global"}
 """Names of entries that exist only once, so that files may omit them."""
@@ -32,7 +33,7 @@ def write(flags: Flags) -> int:
         from agent.cli.commands.config.apply import write_documents  # Slow to import.
 
         if flags["cas"]:
-            raise CommandError("Error: -cas requires a single entry, and does not support documents")
+            raise CommandError(_CAS_NEEDS_ENTRY)
         return write_documents(flags, documents)
     body = documents[0].value
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
@@ -41,9 +42,10 @@ def write(flags: Flags) -> int:
     if not is_written:
         return fail(f"Config entry not updated: {kind}/{name}")
     print(f"Config entry written: {kind}/{name}")
-    if kind == EntryKind.MESH and any(
-        key.lower().replace("_", "") == _PERMISSIVE and value is True for key, value in body.items()
-    ):
+    fields = {key.lower().replace("_", ""): value for key, value in body.items()}
+    if fields.get("mutualtlsmode") == "permissive":
+        print("Warning: MutualTLSMode=permissive admits calls without TLS, whatever intentions say", file=sys.stderr)
+    if fields.get(_PERMISSIVE) is True:
         print("Warning: services may now accept calls without TLS (MutualTLSMode = permissive)", file=sys.stderr)
     return 0
 
@@ -102,6 +104,8 @@ def delete(flags: Flags) -> int:
         if len(documents) != 1 or not documents[0].is_entry:
             from agent.cli.commands.config.apply import delete_documents  # Slow to import.
 
+            if flags["cas"] or flags["modify-index"]:
+                raise CommandError(_CAS_NEEDS_ENTRY)
             return delete_documents(flags, documents)
         kind, name = _kind_and_name(documents[0].value)
         namespace = next(

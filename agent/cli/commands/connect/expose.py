@@ -8,7 +8,6 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 from model.namespaces import split_namespace, stored
 
@@ -25,19 +24,34 @@ def expose(flags: Flags) -> int:
     gateway_namespace, gateway_name = split_namespace(gateway)
     namespace, name = split_namespace(service)
     api = api.within(gateway_namespace or api.namespace)
+    exact = {"source": gateway, "destination": service}
+    intention = api.find("/v1/connect/intentions/exact", **exact)
+    if intention and intention.get("Action") == "deny" and not intention.get("Audit"):
+        return fail(
+            f'Error: an intention denies "{gateway}" -> "{service}". '
+            "To expose the service, first remove it with `lictor intention delete`"
+        )
     entry = _fetch_entry(api, gateway_name)
     index = entry.pop("ModifyIndex", 0)
     for key in ("CreateIndex", "Hash"):
         entry.pop(key, None)
-    if add_service(entry, flags["port"], flags["protocol"], name, flags["host"], namespace):
+    if add_service(entry, flags["port"], _read_protocol(flags), name, flags["host"], namespace):
         print(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
     if not api.call("PUT", "/v1/config", {"cas": str(index)}, entry):
         return fail(
             f"Error writing config entry for ingress service {gateway!r}: it was modified concurrently; try again"
         )
     print(f'Successfully updated config entry for ingress service "{gateway}"')
-    _ensure_intention(api, gateway, service)
+    if intention:
+        print(f'Intention already exists for "{gateway}" -> "{service}"')
+    else:
+        api.call("PUT", "/v1/connect/intentions/exact", exact, {"Action": "allow"})
+        print(f'Successfully set up intention for "{gateway}" -> "{service}"')
     return 0
+
+
+def _read_protocol(flags: Flags) -> str:
+    return str(flags["protocol"]).lower() or "tcp"
 
 
 def _check_flags(flags: Flags) -> str:
@@ -46,7 +60,7 @@ def _check_flags(flags: Flags) -> str:
             return f"A {name} name must be given via the -{name} flag."
     if not 0 < flags["port"] <= MAX_PORT:
         return "A port must be provided via the -port flag."
-    if flags["protocol"] not in PROTOCOLS:
+    if _read_protocol(flags) not in PROTOCOLS:
         return f"Protocol {flags['protocol']!r} is unknown; it must be one of {', '.join(PROTOCOLS)}"
     return ""
 
@@ -79,23 +93,10 @@ def add_service(
         services = listener["Services"] = list(listener.get("Services") or ())
         for position, existing in enumerate(services):
             if existing["Name"] == service and stored(existing.get("Namespace") or own) == stored(namespace or own):
+                existing.pop("Hosts", None)
                 services[position] = {**existing, **new_service}
                 return True
         services.append(new_service)
         return False
     listeners.append({"Port": port, "Protocol": protocol, "Services": [new_service]})
     return False
-
-
-def _ensure_intention(api: ApiClient, gateway: str, service: str) -> None:
-    """Create an intention that allows the gateway to call the service, unless there is one. Raises ApiError."""
-    exact = {"source": gateway, "destination": service}
-    try:
-        api.call("GET", "/v1/connect/intentions/exact", exact)
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        api.call("PUT", "/v1/connect/intentions/exact", exact, {"Action": "allow"})
-        print(f'Successfully set up intention for "{gateway}" -> "{service}"')
-    else:
-        print(f'Intention already exists for "{gateway}" -> "{service}"')

@@ -231,23 +231,24 @@ def list_all(flags: Flags) -> int:
 def _find_intention(api: ApiClient, arguments: list[str]) -> dict[str, Any]:
     """Fetch an intention by its ID, or by source and destination. Raises CommandError, ApiError."""
     if len(arguments) == 1:
-        intention = api.get(f"/v1/connect/intentions/{arguments[0]}")
+        intention, wanted = api.find(f"/v1/connect/intentions/{arguments[0]}"), f"ID {go_quote(arguments[0])}"
     else:
         intention = _fetch_exact(api, *_parse_pair(api, arguments))
+        wanted = f"source {go_quote(arguments[0])} and destination {go_quote(arguments[1])}"
     if not isinstance(intention, dict):
-        raise CommandError("Error: there is no such intention")
+        raise CommandError(f"Intention not found with {wanted}")
     return intention
 
 
 def _format_time(text: str) -> str:
-    """Format a time of the API: Monday, 23-Nov-26 20:03:36 UTC."""
-    from datetime import UTC, datetime
+    """Format a time of the API in the local zone: Monday, 23-Nov-26 20:03:36 UTC."""
+    from datetime import datetime
 
     try:
-        moment = datetime.fromisoformat(text[:19]).replace(tzinfo=UTC)
-    except ValueError:
+        moment = datetime.fromisoformat(text).astimezone()
+    except (ValueError, OverflowError):
         return text
-    return moment.strftime("%A, %d-%b-%y %H:%M:%S UTC")
+    return moment.strftime("%A, %d-%b-%y %H:%M:%S %Z")
 
 
 def get(flags: Flags) -> int:

@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from agent.cli.client import create_client
+from agent.cli.commands.acl.output import format_time
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, print_table
@@ -29,14 +30,14 @@ def _format_compact_json(value: Any) -> str:
 
 def list_all(flags: Flags) -> int:
     """List the peers."""
-    peers = create_client(flags).get("/v1/peerings") or []
+    peers = sorted(create_client(flags).get("/v1/peerings") or [], key=lambda peer: str(peer["Name"]))
     if flags["format"] == "json":
         print(_format_compact_json(peers))
     elif not peers:
         print("There are no peering connections.")
     else:
         rows = [["Name", "State", "Imported Svcs", "Exported Svcs", "Meta"]]
-        for peer in sorted(peers, key=lambda item: str(item["Name"])):
+        for peer in peers:
             meta = ",".join(f"{key}={value}" for key, value in sorted((peer.get("Meta") or {}).items()))
             rows.append([peer["Name"], peer["State"], *_count_services(peer), meta])
         print_table(rows)
@@ -51,7 +52,9 @@ def _count_services(peer: dict[str, Any]) -> list[str]:
 def read(flags: Flags) -> int:
     """Show a peer."""
     name = _require_name(flags)
-    peer = create_client(flags).get(f"/v1/peering/{name}")
+    peer = create_client(flags).find(f"/v1/peering/{name}")
+    if peer is None:
+        return fail(f"No peering with name {name} found.")
     print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
     return 0
 
@@ -59,7 +62,10 @@ def read(flags: Flags) -> int:
 def _format_peer(peer: dict[str, Any]) -> list[str]:
     status = peer.get("StreamStatus") or {}
     imported, exported = _count_services(peer)
-    lines = [f"{'Name:':<14}{peer['Name']}", f"{'ID:':<14}{peer['ID']}", f"{'State:':<14}{peer['State']}"]
+    lines = [f"{'Name:':<14}{peer['Name']}", f"{'ID:':<14}{peer['ID']}"]
+    if peer.get("DeletedAt"):
+        lines.append(f"{'DeletedAt:':<14}{peer['DeletedAt']}")
+    lines.append(f"{'State:':<14}{peer['State']}")
     if peer.get("Meta"):
         lines += ["Meta:", *(f"    {key}={value}" for key, value in sorted(peer["Meta"].items()))]
     lines += [
@@ -67,6 +73,7 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
         f"{'Peer ID:':<23}{peer.get('PeerID', '')}",
         f"{'Peer Server Name:':<23}{peer.get('PeerServerName', '')}",
         f"{'Peer CA Pems:':<23}{len(peer.get('PeerCAPems') or ())}",
+        *(["Peer Server Addresses:"] if peer.get("PeerServerAddresses") else []),
         *(f"    {address}" for address in peer.get("PeerServerAddresses") or ()),
         "",
         f"Imported Services: {imported}",
@@ -81,7 +88,7 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
         ),
         "",
         *(
-            f"{f'Last {event}:':<19}{status.get(f'Last{event}') or '<nil>'}"
+            f"{f'Last {event}:':<19}{format_time(status.get(f'Last{event}') or '<nil>')}"
             for event in ("Heartbeat", "Send", "Receive")
         ),
         "",

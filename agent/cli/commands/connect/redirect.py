@@ -1,18 +1,24 @@
 """`connect redirect-traffic`: redirects a host's connections to its transparent proxy."""
 
+import contextlib
 import json
 import os
 import pwd
+import re
 import shlex
 import shutil
+import socket
 import subprocess
+import sys
 from typing import Any
 
 from agent.cli.client import create_client
+from agent.cli.commands.connect.proxy import fetch_proxy
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh.redirection import (
     LIST_SOCKETS,
     OUTBOUND_PORT,
@@ -57,10 +63,10 @@ def redirect_traffic(flags: Flags) -> int:
 def _collect_settings(flags: Flags) -> Redirection:
     """Collect the settings of the rules. Raises ValueError, CommandError, ApiError."""
     inbound, outbound = flags["proxy-inbound-port"], flags["proxy-outbound-port"]
-    open_ports = {_parse_port(text) for text in flags["exclude-inbound-port"]}
+    open_ports = _parse_ports(flags["exclude-inbound-port"])
     if flags["proxy-id"]:
         api = create_client(flags)
-        proxy = api.get(f"/v1/agent/service/{flags['proxy-id']}")
+        proxy = fetch_proxy(api, flags["proxy-id"], flags["node-name"])
         if proxy.get("Kind") != CONNECT_PROXY:
             raise CommandError(f"{flags['proxy-id']} is not the proxy of a service")
         settings: dict[str, Any] = proxy["Proxy"].get("Config") or {}
@@ -68,11 +74,11 @@ def _collect_settings(flags: Flags) -> Redirection:
         outbound = outbound or proxy["Proxy"].get("TransparentProxy", {}).get("OutboundListenerPort", 0)
         exposed = (proxy["Proxy"].get("Expose") or {}).get("Paths") or ()
         open_ports |= {int(path["ListenerPort"]) for path in exposed}
-        open_ports |= {check["ExposedPort"] for check in api.get("/v1/agent/checks").values() if check["ExposedPort"]}
         open_ports |= {
             _parse_port(str(settings[key]).rpartition(":")[2]) for key in _LISTENER_SETTINGS if settings.get(key)
         }
-        open_ports |= _find_agent_ports(api)
+        if not flags["node-name"]:
+            open_ports |= _find_check_ports(api, proxy["Proxy"]["DestinationServiceName"]) | _find_agent_ports(api)
     # Keep the SSH connection of this session usable.
     open_ports |= {int(text) for text in os.environ.get("SSH_CONNECTION", "").split()[3:4] if text.isdigit()}
     return Redirection(
@@ -80,8 +86,8 @@ def _collect_settings(flags: Flags) -> Redirection:
         inbound_port=inbound,
         outbound_port=outbound or OUTBOUND_PORT,
         skip_inbound_ports=frozenset(open_ports),
-        skip_outbound_ports=frozenset(_parse_port(text) for text in flags["exclude-outbound-port"]),
-        skip_networks=frozenset(flags["exclude-outbound-cidr"]),
+        skip_outbound_ports=frozenset(_parse_ports(flags["exclude-outbound-port"])),
+        skip_networks=frozenset(part for text in flags["exclude-outbound-cidr"] for part in text.split(",")),
         skip_users=frozenset(_resolve_user(text) for text in flags["exclude-uid"]),
         dns_address=flags["consul-dns-ip"],
         dns_port=flags["consul-dns-port"] or 53,
@@ -89,23 +95,49 @@ def _collect_settings(flags: Flags) -> Redirection:
     )
 
 
+def _find_check_ports(api: ApiClient, service: str) -> set[int]:
+    """Return the ports at which a service's checks are exposed."""
+    checks = api.get("/v1/agent/checks").values()
+    return {check["ExposedPort"] for check in checks if check["ExposedPort"] and check["ServiceName"] == service}
+
+
 def _find_agent_ports(api: ApiClient) -> set[int]:
     """Return the ports at which other agents reach this one."""
-    member = api.get("/v1/agent/self")["Member"]
+    try:
+        member = api.get("/v1/agent/self")["Member"]
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        print("Warning: without agent:read, the agent's ports need -exclude-inbound-port", file=sys.stderr)
+        return set()
     tags = member.get("Tags") or {}
     port_texts = {str(member.get("Port", "")), tags.get("port", ""), tags.get("wan_join_port", "")}
     return {int(text) for text in port_texts if text.isdigit() and int(text)}
 
 
+def _parse_ports(texts: list[str]) -> set[int]:
+    """Parse ports as iptables does: `22`, `ssh`, `8000:8100`, `:1023` or `1024:`. Raises ValueError."""
+    ports: set[int] = set()
+    for text in texts:
+        first, colon, last = text.partition(":")
+        low, high = map(_parse_port, (first or "1", last or "65535") if colon else (text, text))
+        if low > high:
+            raise ValueError(f"{text!r} is not a range of ports")
+        ports.update(range(low, high + 1))
+    return ports
+
+
 def _parse_port(text: str) -> int:
+    with contextlib.suppress(OSError):
+        return socket.getservbyname(text, "tcp")
     if not text.isdigit() or not 0 < int(text) < 65536:
         raise ValueError(f"{text!r} is not a port")
     return int(text)
 
 
 def _resolve_user(text: str) -> str:
-    """Return a numeric user ID. Raises ValueError."""
-    if text.isdigit():
+    """Return a numeric user ID, or a range of them. Raises ValueError."""
+    if re.fullmatch(r"[0-9]+(-[0-9]+)?", text):
         return text
     try:
         return str(pwd.getpwnam(text).pw_uid)

@@ -38,7 +38,7 @@ MAX_RESPONSE = 1 << 28
 def upstreams(flags: Flags) -> int:
     """List the upstreams of an Envoy."""
     limit_arguments(flags)
-    known_upstreams = list(_fetch_dump(find_admin(flags, "envoy-admin-endpoint")).upstreams())
+    known_upstreams = list(_fetch_dump(_find_endpoint(flags)).upstreams())
     if flags["format"] == "json":
         return print_json(
             [
@@ -70,6 +70,8 @@ def proxy(flags: Flags) -> int:
     limit_arguments(flags)
     name, address = flags["upstream-envoy-id"], flags["upstream-ip"]
     if not name and not address:
+        name, address = os.environ.get("UPSTREAM_ENVOY_ID", ""), os.environ.get("UPSTREAM_IP", "")
+    if not name and not address:
         raise CommandError(
             "-upstream-envoy-id OR -upstream-ip is required.\n"
             "Please run `lictor troubleshoot upstreams` to find the corresponding upstream."
@@ -79,7 +81,7 @@ def proxy(flags: Flags) -> int:
             address = str(ip_address(address))
         except ValueError:
             raise CommandError(f"-upstream-ip: {address!r} is not an IP address") from None
-    results = _validate(flags, find_admin(flags, "envoy-admin-endpoint"), name, address)
+    results = _validate(flags, _find_endpoint(flags), name, address)
     if flags["format"] == "json":
         return print_json(
             [{"Passed": row.well, "Text": row.text, "Advice": () if row.well else row.advice} for row in results]
@@ -93,6 +95,10 @@ def proxy(flags: Flags) -> int:
         "-> If using transparent proxy, ensure DNS resolution is to the same IP you have verified here"
     )
     return 0
+
+
+def _find_endpoint(flags: Flags) -> str:
+    return find_admin(flags, "envoy-admin-endpoint", os.environ.get("ENVOY_ADMIN_ENDPOINT", ""))
 
 
 def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[CheckResult]:
