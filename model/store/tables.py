@@ -141,6 +141,10 @@ class SecondaryIndex(Generic[Value, Row]):
             charge(len(keys))
         return list(map(self._rows.__getitem__, sorted(keys)))
 
+    def count(self, value: Value) -> int:
+        """Return the number of rows with a value, in constant time."""
+        return len(self.keys.get(value, ()))
+
     def first(self, value: Value) -> Row | None:
         """Return one row with a value, in constant time; not the same one on every server."""
         keys = self.keys.get(value)

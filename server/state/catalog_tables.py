@@ -11,8 +11,8 @@ import msgspec
 
 from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from model.budget import charge
-from model.kinds import CONNECT_PROXY, CRITICAL
-from model.names import NodeName, ServiceName
+from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
+from model.names import SERVERS_SERVICE, NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store import topics
 from model.store.row_keys import (
@@ -103,6 +103,7 @@ class CatalogTables:
         self._instances_by_kind = index_instances(
             lambda row: ("", GRPC_NATIVE) if is_grpc_program(row.service) else (row.service.kind,)
         )
+        self._native_instances = index_instances(lambda row: (row.service.kind,) if row.service.connect.native else ())
         self._instances_by_kind_and_name = index_instances(
             lambda row: (kind_and_name(row.service.kind, row.service.service),)
         )
@@ -222,6 +223,16 @@ class CatalogTables:
     def service_count(self) -> int:
         """The number of services with instances."""
         return len(self._instances_by_name)
+
+    def count_mesh_instances(self) -> dict[str, int]:
+        """Return the numbers of proxies, gateways and native instances, sorted by kind."""
+        counts = {str(kind): self._instances_by_kind.count(kind) for kind in (CONNECT_PROXY, *GATEWAY_KINDS)}
+        return dict(sorted({**counts, "connect-native": self._native_instances.count("")}.items()))
+
+    def count_billable_instances(self) -> int:
+        """Return the number of instances other than proxies, gateways and servers."""
+        servers = 0 if self.namespace else self._instances_by_kind_and_name.count(kind_and_name("", SERVERS_SERVICE))
+        return self._instances_by_kind.count("") - servers
 
     # Lists, each with its index
 

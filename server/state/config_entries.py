@@ -247,6 +247,10 @@ class ConfigEntries:
             watch.track(topics.entries_of_kind(kind))
         return self._by_kind.find(kind)
 
+    def count_kind(self, kind: str) -> int:
+        """Return the number of a kind's entries in all namespaces."""
+        return self._by_kind.count(kind)
+
     def list_kind(self, kind: str = "", watch: Watch | None = None, namespace: Stored = "") -> tuple[list[Any], int]:
         """Return the entries of a kind, or of all kinds, in a namespace or in all, and the index to wait from."""
         if watch is not None:

@@ -6,8 +6,6 @@ from typing import TypeVar
 import msgspec
 
 from model.budget import charge
-from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
-from model.names import SERVERS_SERVICE
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, spelled
 from model.store.watches import Watch
 from model.structs.operator import OperatorUsageRequest, ServiceUsage, Usage
@@ -17,10 +15,8 @@ from server.query.registry import read
 from server.state.catalog_tables import CatalogTables
 
 T = TypeVar("T")
-_NATIVE = "connect-native"
-_MESH_KINDS = sorted((_NATIVE, CONNECT_PROXY, *GATEWAY_KINDS))
 _NAMESPACE_COST = 20
-"""The cost of counting a namespace apart from its instances, charged to the event loop's budget."""
+"""The cost of counting a namespace, charged to the event loop's budget."""
 
 
 @read("Operator.Usage")
@@ -44,20 +40,11 @@ def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> 
 
 
 def _count(catalog: CatalogTables, services: int) -> ServiceUsage:
-    mesh_counts = dict.fromkeys(_MESH_KINDS, 0)
-    billable = 0
-    for row in catalog.instances:
-        service = row.service
-        if service.kind in mesh_counts:
-            mesh_counts[service.kind] += 1
-        elif not service.kind:
-            billable += service.service != SERVERS_SERVICE or bool(service.namespace)
-            mesh_counts[_NATIVE] += service.connect.native
     return ServiceUsage(
         services=services,
         service_instances=len(catalog.instances),
-        connect_service_instances=mesh_counts,
-        billable_service_instances=billable,
+        connect_service_instances=catalog.count_mesh_instances(),
+        billable_service_instances=catalog.count_billable_instances(),
     )
 
 
@@ -67,12 +54,12 @@ def _add_up(parts: dict[str, ServiceUsage]) -> ServiceUsage:
     def by_namespace(field: Callable[[ServiceUsage], T]) -> dict[str, dict[str, T]]:
         return {DEFAULT_PARTITION: {name: field(parts[name]) for name in sorted(parts)}}
 
-    rows = parts.values()
+    rows, kinds = parts.values(), parts[spelled("")].connect_service_instances or ()
     return ServiceUsage(
         services=sum(row.services for row in rows),
         service_instances=sum(row.service_instances for row in rows),
         connect_service_instances={
-            kind: sum((row.connect_service_instances or {})[kind] for row in rows) for kind in _MESH_KINDS
+            kind: sum((row.connect_service_instances or {})[kind] for row in rows) for kind in kinds
         },
         billable_service_instances=sum(row.billable_service_instances for row in rows),
         partition_namespace_services=by_namespace(lambda row: row.services),
