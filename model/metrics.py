@@ -115,12 +115,21 @@ class Counter:
 class Sample(Counter):
     """Collects values, mostly milliseconds; the latest are stored individually."""
 
-    __slots__ = ("_recent",)
+    __slots__ = ("_previous_count", "_recent")
     kind = "sample"
 
     def __init__(self, name: str, labels: Labels) -> None:
         super().__init__(name, labels)
         self._recent: list[float] = []
+        self._previous_count = 0
+
+    def close(self) -> Summary | None:
+        self._previous_count = self.count
+        return super().close()
+
+    def current_values(self) -> list[float]:
+        """Return the latest values of this interval and the one before; this one may have only just begun."""
+        return self.latest_values(self._previous_count + self.count)
 
     def _sum_up(self) -> None:
         self._recent = self.latest_values(MAX_RECENT)
@@ -223,11 +232,11 @@ class Metrics:
             poll(self)
         return [MetricValue(name, labels, self._gauges[name, labels]) for name, labels in sorted(self._gauges)]
 
-    def series(self) -> Iterator[Counter]:
-        """Yield all series with values, sorted by name."""
+    def series(self, with_unused: bool = False) -> Iterator[Counter]:
+        """Yield the series with values, or all, sorted by name."""
         for key in sorted(self._series):
             counter = self._series[key]
-            if counter.used or counter.count:
+            if with_unused or counter.used or counter.count:
                 yield counter
 
 

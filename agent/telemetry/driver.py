@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from agent.config.settings import Telemetry
+from agent.telemetry.expiry_warnings import ExpiryWarnings
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,
@@ -106,10 +107,11 @@ class TelemetryDriver:
         """Return all metrics in Prometheus' format."""
         async with self._scrape_lock:
             await import_in_thread("agent.telemetry.prometheus")
-            from agent.telemetry.prometheus import format_prometheus, take_readings
+            from agent.telemetry.prometheus import format_process_metrics, format_prometheus, take_readings
 
-            readings = take_readings(self._registry.poll_gauges(), self._registry.series())
-            return await asyncio.to_thread(format_prometheus, readings, naming)
+            # A counter that first appears above zero would hide its first event from `increase()`.
+            readings = take_readings(self._registry.poll_gauges(), self._registry.series(with_unused=True))
+            return await asyncio.to_thread(lambda: format_prometheus(readings, naming) + format_process_metrics())
 
     def dump(self) -> None:
         """Write the last finished interval to standard error, without waiting for its reader."""
@@ -136,11 +138,13 @@ class TelemetryDriver:
     # Tasks
 
     async def _close_intervals(self) -> None:
+        warnings = ExpiryWarnings()
         while True:
             now = time.time()
             await asyncio.sleep(INTERVAL - now % INTERVAL)
             self._last_interval = self._registry.roll(time.time())
             self._intervals.advance()
+            warnings.check(self._last_interval.gauges, time.monotonic())
 
     def _compose_lines(self, cursor: SeriesCursor, tags: tuple[str, ...] | None, with_gauges: bool) -> list[str]:
         gauges = self._registry.poll_gauges() if with_gauges else []

@@ -17,13 +17,29 @@ _FOR_STATSD = re.compile(r"[:|@\s]")
 _FOR_TAGS = re.compile(r"[|,\s#]")
 
 
-_DOUBLE_PREFIXED = ("cache.", "fsm.ca", "fsm.intention", "intention.apply", "peering.", "state.")
+_DOUBLE_PREFIXED = (
+    "cache.",
+    "fsm.ca",
+    "fsm.intention",
+    "intention.apply",
+    "members.clients",
+    "members.servers",
+    "peering.",
+    "state.",
+)
 """Metrics that are also exported under `consul.consul.`, Consul's original prefix (for some, only until 1.18)."""
 _RENAMED = {
     "mesh.active-root-ca.expiry": "mesh.active_root_ca.expiry",
     "mesh.active-signing-ca.expiry": "mesh.active_signing_ca.expiry",
 }
 """The metrics that were renamed in Consul 2."""
+_STATSD_LABELS = {
+    "agent.tls.cert.expiry": (),
+    "peering.exported_services": ("peer_name", "peer_id"),
+    "peering.healthy": ("peer_name", "peer_id"),
+    "version": ("version", "pre_release"),
+}
+"""Gauges whose statsd names in Consul end in other labels than all, in alphabetical order. They get both names."""
 
 
 class MetricNames:
@@ -39,19 +55,19 @@ class MetricNames:
         )
         self._host = hostname if with_sinks and not settings.disable_hostname else ""
 
-    def full_names(self, name: str, is_gauge: bool) -> list[str]:
+    def full_names(self, name: str, with_host: bool) -> list[str]:
         """Return all names of a metric that the filter allows: its own, and those used by other Consul versions."""
         other = f"consul.{name}" if name.startswith(_DOUBLE_PREFIXED) else _RENAMED.get(name)
-        names = (self.full_name(alias, is_gauge) for alias in (name, other) if alias is not None)
+        names = (self.full_name(alias, with_host) for alias in (name, other) if alias is not None)
         return [full_name for full_name in names if full_name is not None]
 
-    def full_name(self, name: str, is_gauge: bool) -> str | None:
-        """Return a name with the prefix, and for a gauge the host's name; None if the filter blocks it."""
+    def full_name(self, name: str, with_host: bool) -> str | None:
+        """Return a name with the prefix, and `with_host` (for gauges) the host's name; None if the filter blocks it."""
         prefix = self._settings.metrics_prefix
         prefixed = f"{prefix}.{name}" if prefix else name
         if not self._is_allowed(prefixed):
             return None
-        if is_gauge and self._host:
+        if with_host and self._host:
             return f"{prefix}.{self._host}.{name}" if prefix else f"{self._host}.{name}"
         return prefixed
 
@@ -153,8 +169,11 @@ def format_statsd(
     for gauge in gauges:
         if not isinstance(gauge.value, Summary) and math.isfinite(gauge.value):
             value_text = f"{_to_json_number(float(gauge.value))}|g"
-            names = naming.full_names(gauge.name, True)
-            lines += [_format_statsd_line(name, gauge.labels, value_text, tags) for name in names]
+            variants = [gauge.labels]
+            if tags is None and gauge.name in _STATSD_LABELS:
+                variants.append(tuple((key, dict(gauge.labels)[key]) for key in _STATSD_LABELS[gauge.name]))
+            names = naming.full_names(gauge.name, with_host=tags is None)  # DogStatsD adds the host as a tag.
+            lines += [_format_statsd_line(name, labels, value_text, tags) for name in names for labels in variants]
     for series, added, values, count in updates:
         texts = []
         if isinstance(series, Sample):

@@ -1,4 +1,4 @@
-"""The agent's metrics in Prometheus' text format, version 0.0.4, written by prometheus-client. Pure.
+"""The agent's metrics in Prometheus' text format, version 0.0.4, written by prometheus-client.
 
 Only agents that are scraped import this module.
 """
@@ -6,10 +6,10 @@ Only agents that are scraped import this module.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from prometheus_client import Metric, generate_latest
+from prometheus_client import Metric, ProcessCollector, generate_latest
 
 from agent.telemetry.formats import MetricNames, prometheus_name
-from model.metrics import MAX_RECENT, Counter, Labels, MetricValue, Sample, Summary, quantiles
+from model.metrics import Counter, Labels, MetricValue, Sample, Summary, quantiles
 
 QUANTILES = (0.5, 0.9, 0.99)
 
@@ -42,7 +42,7 @@ def take_readings(gauges: Iterable[MetricValue], series: Iterable[Counter]) -> l
     for item in series:
         total = item.total + item.sum
         if isinstance(item, Sample):
-            recent = item.latest_values(MAX_RECENT if item.count else 0)
+            recent = item.current_values()
             readings.append(Reading(item.name, "summary", item.labels, total, item.total_count + item.count, recent))
         else:
             readings.append(Reading(item.name, "counter", item.labels, total))
@@ -60,6 +60,11 @@ def format_prometheus(readings: Iterable[Reading], naming: MetricNames) -> bytes
             if families[name].type == reading.kind:  # A name has only one type.
                 _add_samples(families[name], reading)
     return b"".join(_format_family(families[name]) for name in sorted(families))
+
+
+def format_process_metrics() -> bytes:
+    """Return the standard `process_` series, to which no prefix or filter applies; nothing without /proc."""
+    return generate_latest(ProcessCollector(registry=None))
 
 
 def _add_samples(family: Metric, reading: Reading) -> None:

@@ -18,9 +18,8 @@ CATALOG_CALLS = {
 
 
 def shown_path(path: str) -> str:
-    """Return a route's label in `api.http`: `/v1/kv/` followed by a key becomes `v1_kv__`."""
-    parts = path.strip("/").split("/")
-    return "_".join([*parts, "_"] if path.endswith("/") else parts)
+    """Return a route's label in `api.http`: `/v1/kv/` followed by a key becomes `v1_kv_`."""
+    return path.removeprefix("/").replace("/", "_")
 
 
 class MeasuredRoute:

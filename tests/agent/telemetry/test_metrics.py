@@ -18,6 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from agent.config.settings import Telemetry
 from agent.http.middleware.route_metrics import MeasuredRoutes, shown_path
 from agent.telemetry.driver import TelemetryDriver
+from agent.telemetry.expiry_warnings import ExpiryWarnings
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,
@@ -35,8 +36,8 @@ def _filled() -> Metrics:
     metrics = Metrics()
     metrics.begin(1_700_000_003.0)
     metrics.counter("raft.apply").add(3)
-    metrics.sample("api.http", method="GET", path="v1_kv__").add(1.5)
-    metrics.sample("api.http", method="GET", path="v1_kv__").add(2.5)
+    metrics.sample("api.http", method="GET", path="v1_kv_").add(1.5)
+    metrics.sample("api.http", method="GET", path="v1_kv_").add(2.5)
     metrics.set_gauge("raft.peers", 3.0)
     metrics.set_gauge("autopilot.healthy", math.nan)
     return metrics
@@ -75,7 +76,7 @@ def test_json_matches_consuls_format() -> None:
                 "Max": 2.5,
                 "Mean": 2,
                 "Stddev": math.sqrt(0.5),
-                "Labels": {"method": "GET", "path": "v1_kv__"},
+                "Labels": {"method": "GET", "path": "v1_kv_"},
             }
         ],
     }
@@ -199,8 +200,8 @@ def test_statsd_gets_only_new_values() -> None:
     assert lines == [
         "consul.raft.peers:3|g",
         "consul.raft.apply:3|c",
-        "consul.api.http.GET.v1_kv__:1.500000|ms",
-        "consul.api.http.GET.v1_kv__:2.500000|ms",
+        "consul.api.http.GET.v1_kv_:1.500000|ms",
+        "consul.api.http.GET.v1_kv_:2.500000|ms",
     ]
     assert format_statsd([], followed.read_updates(metrics.series()), naming) == []
     metrics.roll(20.0)
@@ -209,9 +210,9 @@ def test_statsd_gets_only_new_values() -> None:
     assert format_statsd([], followed.read_updates(metrics.series()), naming, tags) == [
         "consul.raft.apply:2|c|#env:a_b"
     ]
-    metrics.sample("api.http", method="GET", path="v1_kv__").add(9.0)
+    metrics.sample("api.http", method="GET", path="v1_kv_").add(9.0)
     assert format_statsd([], followed.read_updates(metrics.series()), naming, ()) == [
-        "consul.api.http:9.000000|ms|#method:GET,path:v1_kv__"
+        "consul.api.http:9.000000|ms|#method:GET,path:v1_kv_"
     ]
 
 
@@ -223,6 +224,29 @@ def test_sampled_values_are_sent_with_their_sample_rate() -> None:
     assert len(lines) == MAX_RECENT and all(line.endswith("|ms|@0.25") for line in lines)
 
 
+def test_quantiles_cover_this_interval_and_the_last() -> None:
+    metrics = Metrics()
+    for value in (9.0, 1.0):
+        metrics.sample("a").add(value)
+        metrics.roll(0.0)
+    assert 'consul_a{quantile="0.99"} 1.0' in _exposition(metrics, MetricNames(Telemetry(), ""))
+    metrics.roll(0.0)
+    assert 'consul_a{quantile="0.99"} NaN' in _exposition(metrics, MetricNames(Telemetry(), ""))
+
+
+@pytest.mark.parametrize(("days_left", "lifetime", "count"), [(27, 365, 2), (29, 365, 0), (1, 3, 0)])
+def test_an_expiring_certificate_is_reported_hourly(
+    caplog: pytest.LogCaptureFixture, days_left: int, lifetime: int, count: int
+) -> None:
+    metrics, warnings = Metrics(), ExpiryWarnings()
+    metrics.set_gauge("agent.tls.cert.expiry", days_left * 86400.0)
+    metrics.set_gauge("agent.tls.cert.lifetime", lifetime * 86400.0)
+    metrics.set_gauge("mesh.active-root-ca.expiry", math.nan)
+    for now in (0, 10, 3600):
+        warnings.check(metrics.poll_gauges(), now)
+    assert caplog.text.count("certificate will expire soon") == count
+
+
 def test_datagrams_hold_whole_lines() -> None:
     packets = pack_datagrams(["a" * 10, "b" * 10, "c" * 100, "d"], 23)
     assert packets == [b"a" * 10 + b"\n" + b"b" * 10 + b"\n", b"d\n"]
@@ -231,11 +255,11 @@ def test_datagrams_hold_whole_lines() -> None:
 def test_the_dump_is_human_readable() -> None:
     text = format_dump(_filled().roll(1_700_000_010.0), MetricNames(Telemetry(), ""))
     assert "[2023-11-14 22:13:20 +0000 UTC][G] 'consul.raft.peers': 3.000" in text
-    assert "[S] 'consul.api.http.GET.v1_kv__': Count: 2 Min: 1.500 Mean: 2.000" in text
+    assert "[S] 'consul.api.http.GET.v1_kv_': Count: 2 Min: 1.500 Mean: 2.000" in text
 
 
 def test_route_metrics_are_named_after_the_path() -> None:
-    assert shown_path("/v1/kv/") == "v1_kv__" and shown_path("/v1/agent/metrics") == "v1_agent_metrics"
+    assert shown_path("/v1/kv/") == "v1_kv_" and shown_path("/v1/agent/metrics") == "v1_agent_metrics"
     metrics = Metrics()
     routes = MeasuredRoutes("n1", metrics)
     route = routes.of("/v1/catalog/nodes", "GET")
@@ -288,7 +312,7 @@ def test_a_running_agent_counts_and_sends(tmp_path: Path) -> None:
             for number in range(5):
                 agent.json("PUT", f"/v1/kv/key{number}", b"x")
             agent.json("GET", "/v1/catalog/nodes")
-            _heard_by(lambda: statsd.recv(65536), b"mine.api.http.PUT.v1_kv__:")
+            _heard_by(lambda: statsd.recv(65536), b"mine.api.http.PUT.v1_kv_:")
             _heard_by(lambda: dogstatsd.recv(65536), b"mine.api.http:", b"|ms|#env:test,method:")
             _heard_by(lambda: connection.recv(65536), b"mine.kvs.apply:")
             shown = agent.json("GET", "/v1/agent/metrics")

@@ -14,6 +14,8 @@ from model.scrapes import AGENT_JOB, AGENT_PATH, METRICS_PORT_TAG, TRAFFIC_JOB, 
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 PROMETHEUS_OFF = "Prometheus is not enabled since its retention time is not positive"
+_SCRAPER_TYPES = ("application/openmetrics-text", "text/plain;version=0.0.4", "text/plain;version=0.4.0")
+"""The values of `Accept` that select Prometheus' format; the last is Consul's spelling of the second."""
 
 
 @route(
@@ -29,13 +31,18 @@ async def metrics(request: ApiRequest) -> Any:
     """The last complete interval of ten seconds as JSON, or everything in Prometheus' format if enabled."""
     await request.require("agent", "read", request.agent.config.node_name)
     telemetry = request.agent.telemetry
-    if request.param("format") != "prometheus":
+    if not _wants_prometheus(request):
         return telemetry.json()
     if telemetry.settings.prometheus_retention > 0:
         return ApiResponse(await telemetry.prometheus(telemetry.naming), 200, PROMETHEUS)
     if "X-Prometheus-Scrape-Timeout-Seconds" in request.headers:  # Consul's empty 200 would count as a healthy target.
         raise HttpError(501, f"{PROMETHEUS_OFF}: set telemetry.prometheus_retention_time, or scrape ports.metrics")
     return ApiResponse(b"", 200, "", {"X-Consul-Reason": PROMETHEUS_OFF})
+
+
+def _wants_prometheus(request: ApiRequest) -> bool:
+    media_types = request.headers.get("Accept", "").lower().replace(" ", "").split(",")
+    return request.param("format") == "prometheus" or any(item.startswith(_SCRAPER_TYPES) for item in media_types)
 
 
 @route("GET", "/v1/agent/metrics/prometheus", Operation(answer=Raw("text/plain", "Prometheus' text format.")))

@@ -456,7 +456,7 @@ async def test_every_read_is_counted_and_timed_however_it_is_answered() -> None:
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
-    times = METRICS.sample("api.http", method="GET", path="v1_kv__")
+    times = METRICS.sample("api.http", method="GET", path="v1_kv_")
     queries, timed = QUERIES.count, times.count
     for _ in range(3):
         assert world.ask("/v1/kv/a") is not None
