@@ -250,6 +250,7 @@ class Agent:
             self.server_role.update_gauges(metrics)
         self.leafs.update_gauges(metrics)
         self.http.update_gauges(metrics)
+        self.xds_server.update_gauges(metrics)
 
     def _create_certificate(self, auto_config: AutoConfigResult | None) -> AgentCertificate:
         config, tokens, dialer = self.config, self.tokens, self.delegate.dialer

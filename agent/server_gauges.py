@@ -3,9 +3,12 @@
 import heapq
 import math
 import time
+from collections import Counter
 
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, read_age
+from agent.follower_health import FollowerHealth
 from gossip.core import Status
+from model.kinds import EntryKind
 from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
 from server.certificate_authority.roots import find_issuer
@@ -17,7 +20,7 @@ MAX_NAMESPACE_LABELS = 200
 """The namespaces that get a series of their own in each gauge; every series costs time at each export."""
 
 
-def update_server_gauges(server: Server, metrics: Metrics) -> None:
+def update_server_gauges(server: Server, follower_health: FollowerHealth, metrics: Metrics) -> None:
     """Set the gauges of a server."""
     raft = server.raft
     is_leader = raft.is_leader
@@ -28,25 +31,25 @@ def update_server_gauges(server: Server, metrics: Metrics) -> None:
     metrics.set_gauge("raft.last_index", float(raft.last_index))
     metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads + server.views.sources.subscriptions))
     metrics.set_gauge("members.attached", float(len(server.agent_streams)))
-    health = server.autopilot.health(server.config.node_id) if is_leader else None
-    metrics.set_gauge("autopilot.healthy", float(health.healthy) if health is not None else math.nan)
-    metrics.set_gauge(
-        "autopilot.failure_tolerance", float(health.failure_tolerance) if health is not None else math.nan
-    )
+    health = server.autopilot.health(server.config.node_id) if is_leader else follower_health
+    metrics.set_gauge("autopilot.healthy", float(health.healthy))
+    metrics.set_gauge("autopilot.failure_tolerance", float(health.failure_tolerance))
+    servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
+    metrics.set_gauge("members.servers", float(servers), datacenter=server.datacenter)
+    metrics.set_gauge("members.clients", float(server.count_clients()), datacenter=server.datacenter)
+    metrics.set_gauge("session_ttl.active", float(len(server.session_timers) if is_leader else 0))
+    update_state_gauges(store, server.datacenter, metrics)
     if is_leader:
         _update_leader_gauges(server, metrics)
+    else:
+        metrics.set_gauge("mesh.active-root-ca.expiry", math.nan)
+        metrics.set_gauge("mesh.active-signing-ca.expiry", math.nan)
 
 
 def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
-    """Set the gauges of the cluster, which only the leader reports."""
-    datacenter = server.datacenter
+    """Set the gauges that only the leader reports."""
     store = server.fsm.store
-    servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
-    metrics.set_gauge("members.servers", float(servers), datacenter=datacenter)
-    metrics.set_gauge("members.clients", float(server.count_clients()), datacenter=datacenter)
-    update_state_gauges(store, datacenter, metrics)
     _update_peering_gauges(server, metrics)
-    metrics.set_gauge("session_ttl.active", float(len(server.session_timers)))
     lock = store.kv.entries.get(DEFAULT_LOCK_KEY)
     if lock is not None and (age := read_age(lock.value or b"", time.time())) is not None:
         metrics.set_gauge("backup.age", age.seconds)
@@ -66,10 +69,22 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
 
 
 def update_state_gauges(store: Store, datacenter: str, metrics: Metrics) -> None:
-    """Set the gauges of the state's size: by namespace once they are enabled, and then they add up to the total."""
+    """Set the gauges of the state's size: those of services and keys by namespace, once these are enabled."""
     catalog = store.catalog
     metrics.set_gauge("state.nodes", float(len(catalog.nodes)), datacenter=datacenter)
     catalogs = {catalog.namespace: catalog, **catalog.others}
+    metrics.set_gauge("state.peerings", float(len(store.peerings.list_all()[0])), datacenter=datacenter)
+    for entry_kind in EntryKind:
+        count = store.config_entries.count_kind(entry_kind)
+        metrics.set_gauge("state.config_entries", float(count), datacenter=datacenter, kind=entry_kind.value)
+    mesh_counts = Counter(catalog.count_mesh_instances())
+    for part in catalog.others.values():
+        if part.instances:
+            mesh_counts.update(part.count_mesh_instances())
+    for kind, count in mesh_counts.items():
+        metrics.set_gauge("state.connect_instances", float(count), datacenter=datacenter, kind=kind)
+    billable = sum(part.count_billable_instances() for part in catalogs.values())
+    metrics.set_gauge("state.billable_service_instances", float(billable), datacenter=datacenter)
     for name, counts in (
         ("state.services", {namespace: part.service_count for namespace, part in catalogs.items()}),
         ("state.service_instances", {namespace: len(part.instances) for namespace, part in catalogs.items()}),
@@ -94,7 +109,6 @@ def _merge_small_namespaces(counts: dict[Stored, int]) -> dict[Stored, int]:
 
 def _update_peering_gauges(server: Server, metrics: Metrics) -> None:
     peerings, _ = server.fsm.store.peerings.list_all()
-    metrics.set_gauge("state.peerings", float(len(peerings)), datacenter=server.datacenter)
     for peering in peerings:
         status = server.peer_streams.get(peering.id)
         labels = {"peer_id": peering.id, "peer_name": peering.name}

@@ -8,6 +8,7 @@ from agent.cluster.join import find_primary_gateways
 from agent.config.settings import Config, RaftLimits
 from agent.delegates import BUILD
 from agent.dns.grpc import dns_calls
+from agent.follower_health import FollowerHealth
 from agent.host.data_dir import DataDir
 from agent.security.access import server_acl_settings
 from agent.security.offers import auto_config_offer, join_offer, signing_offer
@@ -35,6 +36,7 @@ class ServerRole:
         self.server = _create_server(config, data, security, tokens)
         self._tokens = tokens
         self._tasks = tasks
+        self._follower_health = FollowerHealth(self.server)
 
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
@@ -48,7 +50,7 @@ class ServerRole:
 
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges of the server."""
-        update_server_gauges(self.server, metrics)
+        update_server_gauges(self.server, self._follower_health, metrics)
 
     def apply_limits(self, config: Config) -> None:
         """Apply the request limits, and the offers to new agents."""
@@ -65,7 +67,8 @@ class ServerRole:
             self._write_entries(config)
 
     def start_tasks(self, config: Config) -> None:
-        """Start discovering the primary datacenter's gateways, and writing the bootstrap configuration."""
+        """Start polling the servers, finding the primary datacenter's gateways, and writing the bootstrap entries."""
+        self._tasks.keep("polling the health of the servers", self._follower_health.run)
         if (gateways := self.server.gateway_transport) is not None:
             self._tasks.run("finding gateways", find_primary_gateways(config.gossip, gateways.set_primary_gateways))
         if config.feature_gates:

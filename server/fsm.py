@@ -61,6 +61,16 @@ _TIMES = {
         (CommandType.CA_LEAF, "ca.leaf"),
         (CommandType.CONFIG_ENTRY, "config_entry"),
         (CommandType.SYSTEM_METADATA, "system_metadata"),
+        (CommandType.ACL_TOKEN, "acl.token"),
+        (CommandType.ACL_TOKEN_DELETE, "acl.token"),
+        (CommandType.ACL_POLICY, "acl.policy"),
+        (CommandType.ACL_POLICY_DELETE, "acl.policy"),
+        (CommandType.ACL_ROLE, "acl.role"),
+        (CommandType.ACL_ROLE_DELETE, "acl.role"),
+        (CommandType.ACL_BINDING_RULE, "acl.bindingrule"),
+        (CommandType.ACL_BINDING_RULE_DELETE, "acl.bindingrule"),
+        (CommandType.ACL_AUTH_METHOD, "acl.authmethod"),
+        (CommandType.ACL_AUTH_METHOD_DELETE, "acl.authmethod"),
     )
 }
 """The durations of commands, by their types."""

@@ -43,6 +43,7 @@ from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
 from model.kinds import PROXY_KINDS
+from model.metrics import METRICS, Metrics
 from model.namespaces import Stored, is_valid_name, partition_problem
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
@@ -68,6 +69,7 @@ WITHDRAWAL_TIME = 2 * ACK_TIMEOUT
 """Seconds for which the stream of a refused Envoy stays open to remove the resources of a deleted namespace."""
 TIME_SLICE = 0.005
 """Seconds for which one stream's resources are built before other streams get their turn."""
+_DRAINED = METRICS.counter("xds.server.streamDrained")
 TOO_MANY = "this server configures more proxies than the others: connect to another one"
 NOT_A_PROXY = "failed to watch proxy service: service must be a sidecar proxy or gateway"
 _NO_RESOURCES: Resources = {kind: {} for kind in ORDER}
@@ -190,11 +192,18 @@ class XdsServer:
             if self.proxy_tokens is not None:
                 await self.proxy_tokens.replace_useless()
 
+    def update_gauges(self, metrics: Metrics) -> None:
+        """Set the gauges of the streams."""
+        metrics.set_gauge("xds.server.streams", float(len(self.streams)), version="v3")
+        if math.isfinite(self._limit):
+            metrics.set_gauge("xds.server.idealStreamsMax", float(self._limit))
+
     def shed(self) -> None:
         """End some of the streams beyond this server's fair share; not all at once, since they reconnect elsewhere."""
         self._limit = self._fair_share()
         excess = len(self.remote_streams) - self._limit
         for stream in list(self.remote_streams)[: math.ceil(max(0.0, excess) / 10)]:
+            _DRAINED.add()
             stream.finish(Code.RESOURCE_EXHAUSTED, TOO_MANY)
 
     def add_remote(self, stream: "DeltaXdsStream") -> None:

@@ -497,7 +497,10 @@ class LocalState:
             deregister = partial(self._catalog.deregister, self.node, self._tokens.agent)
             calls = [partial(deregister, key.namespace, **{f"{kind}_id": key.id}) for key in ids]
             await gather_limited(
-                [attempt.attempt(f"{kind}={identifier}", call) for identifier, call in zip(ids, calls, strict=True)]
+                [
+                    attempt.attempt(f"{kind}={identifier}", call, action="deregistration")
+                    for identifier, call in zip(ids, calls, strict=True)
+                ]
             )
 
     async def _register_all(

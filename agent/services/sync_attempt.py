@@ -16,6 +16,7 @@ from model.errors import (
     QuotaExceeded,
     RpcError,
 )
+from model.metrics import METRICS
 from model.scoped_ids import ScopedID
 
 log = logging.getLogger("lictor.agent")
@@ -85,6 +86,13 @@ class PostponedServices:
             self._retry(list(self._reasons))
 
 
+_BLOCKED = {
+    (kind, action): METRICS.counter(f"acl.blocked.{kind}.{action}")
+    for kind in ("check", "node", "service")
+    for action in ("registration", "deregistration")
+}
+
+
 class SyncAttempt:
     """The calls of one sync: a rejected one does not prevent the others.
 
@@ -97,10 +105,17 @@ class SyncAttempt:
         self._postponed = postponed
         self._first_error: RpcError | None = None
 
-    async def attempt(self, subject: str, call: Callable[[], Awaitable[None]], owner: ScopedID | None = None) -> bool:
+    async def attempt(
+        self,
+        subject: str,
+        call: Callable[[], Awaitable[None]],
+        owner: ScopedID | None = None,
+        action: str = "registration",
+    ) -> bool:
         """Make a call; returns False if it was rejected. Raises RpcError when no server is available.
 
-        `owner` is the service that is postponed if its namespace rejects the call.
+        `owner` is the service that is postponed if its namespace rejects the call. `subject` is `KIND=ID`; a denial
+        is counted as `acl.blocked.KIND.ACTION`.
         """
         self._untried.discard(subject)
         try:
@@ -116,6 +131,7 @@ class SyncAttempt:
             if isinstance(error, AccessDenied):
                 # An immediate retry would not help: a token has to change. The next full sync retries it.
                 log.warning("%s is blocked by ACLs: %s", subject, error.text)
+                _BLOCKED[subject.partition("=")[0], action].add()
                 if owner is not None:
                     self._postponed.discard(owner)
             else:

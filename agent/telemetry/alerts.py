@@ -8,7 +8,7 @@ from model.scrapes import AGENT_JOB, TRAFFIC_JOB
 
 _MONTH = "30 * 86400"
 _ON_LEADER = "and on (dc, instance) consul_server_isLeader == 1"
-"""A former leader keeps its gauges until the end of the metrics interval."""
+"""Followers report some gauges too, and a former leader keeps the others until the end of the metrics interval."""
 _BY_REPORTER = "sum by (dc, server, reporter, destination, destination_namespace)"
 _ERRORS, _REQUESTS, _CONNECTIONS = (
     f"rate(lictor_traffic_{name}_total[5m])" for name in ("errors", "requests", "connections")

@@ -79,10 +79,11 @@ def _agent_gauge(name: str, legend: str, aggregation: str = "max") -> Query:
     return f'{aggregation} ({{__name__=~"{prefix}_(.+_)?{suffix}"}})', legend
 
 
-def _gauge_of_namespaces(name: str, legend: str) -> Query:
-    """Return the total of a gauge that agents report by namespace, once there are any."""
-    total, _ = _agent_gauge(name, legend, "sum without (namespace, partition)")
-    return f"max ({total})", legend
+def _leader_gauge(name: str, legend: str) -> Query:
+    """Return the leader's total of a gauge over all namespaces; a follower's values may be outdated."""
+    gauge, _ = _agent_gauge(name, legend, "max without ()")  # A gauge may have two names.
+    is_leader, _ = _agent_gauge("server.isLeader", legend, "max by (dc, instance)")
+    return f"max (sum without (namespace, partition) ({gauge}) and on (dc, instance) {is_leader} == 1)", legend
 
 
 def _mean_duration(name: str, by: str, legend: str) -> Query:
@@ -131,15 +132,15 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     ),
     "Servers": (
         Panel("Leaders", (_agent_gauge("server.isLeader", "leaders", "sum"),), description="One in every datacenter."),
-        Panel("Failure tolerance", (_agent_gauge("autopilot.failure_tolerance", "servers that may fail"),)),
-        Panel("Members", (_agent_gauge("members.servers", "servers"), _agent_gauge("members.clients", "clients"))),
+        Panel("Failure tolerance", (_leader_gauge("autopilot.failure_tolerance", "servers that may fail"),)),
+        Panel("Members", (_leader_gauge("members.servers", "servers"), _leader_gauge("members.clients", "clients"))),
         Panel(
             "State",
             (
-                _agent_gauge("state.nodes", "nodes"),
-                _gauge_of_namespaces("state.services", "services"),
-                _gauge_of_namespaces("state.service_instances", "instances"),
-                _gauge_of_namespaces("state.kv_entries", "keys"),
+                _leader_gauge("state.nodes", "nodes"),
+                _leader_gauge("state.services", "services"),
+                _leader_gauge("state.service_instances", "instances"),
+                _leader_gauge("state.kv_entries", "keys"),
             ),
         ),
         Panel("Writes", ((f"sum ({_rate(prometheus_name('consul.raft.apply'))})", "writes"),), "ops"),

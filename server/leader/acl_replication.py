@@ -39,6 +39,7 @@ from model.structs.acl import (
 )
 from model.structs.base import Query
 from rpc.long_poll import LongPoll, PollSettings
+from server.leader.replication_gauges import run_replication
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -141,7 +142,7 @@ class AclReplication:
         try:
             async with asyncio.TaskGroup() as tasks:
                 for kind in kinds:
-                    tasks.create_task(self.long_poll(kind).run())
+                    tasks.create_task(run_replication(f"acl-{kind.rows}", self.long_poll(kind)))
                 await self._until_namespaces_are_enabled()
                 for kind in kinds:
                     tasks.create_task(AclReplication(self._context, ANY_NAMESPACE).long_poll(kind).run())

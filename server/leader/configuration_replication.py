@@ -29,6 +29,7 @@ from server.compat import own_entries
 from server.compat.older_servers import find_older_servers
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.endpoints.operator.feature_gates import enable_by_default
+from server.leader.replication_gauges import run_replication
 from server.query.context import Context
 from server.raft.errors import RaftError
 from server.state.config_entries import content_hash, entry_key
@@ -84,7 +85,7 @@ class ConfigurationReplication:
             return
         long_poll = self.long_poll()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(long_poll.run())
+            tasks.create_task(run_replication("config-entries", long_poll))
             await self._follow_local_changes(long_poll)
 
     async def _follow_local_changes(self, long_poll: LongPoll[int]) -> None:

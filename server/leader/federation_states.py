@@ -16,6 +16,7 @@ from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
 from rpc.long_poll import LongPoll, PollSettings
+from server.leader.replication_gauges import run_replication
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -38,7 +39,7 @@ class FederationStateReplication:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._report_loop())
             if self._context.primary_datacenter != self._context.datacenter:
-                tasks.create_task(self.long_poll().run())
+                tasks.create_task(run_replication("federation-state", self.long_poll()))
 
     async def _report_loop(self) -> None:
         while True:

@@ -20,6 +20,7 @@ from model.namespaces import DEFAULT_NAMESPACE
 from model.structs.namespace import IndexedNamespaces, Namespace, NamespaceQuery, NamespaceRequest
 from rpc.long_poll import LongPoll, PollSettings
 from server.compat.older_servers import require_current_servers
+from server.leader.replication_gauges import run_replication
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -79,7 +80,7 @@ class NamespaceReplication:
             poll: LongPoll[int] = LongPoll(
                 context, "Namespace.List", self._request, self.replicate, what, poll_settings=POLL_SETTINGS
             )
-            await poll.run()
+            await run_replication("namespaces", poll)
 
     async def _wait_until_enabled(self) -> None:
         """Wait without warnings: the primary datacenter may be older, and the token may lack the permissions."""

@@ -54,6 +54,13 @@ _WRITE_TIMES = {
         ("ACL.Login", "acl.login"),
         ("ACL.Logout", "acl.logout"),
         ("ACL.OIDCCallback", "acl.login"),
+        ("ACL.PolicyDelete", "acl.policy.delete"),
+        ("ACL.PolicySet", "acl.policy.upsert"),
+        ("ACL.RoleDelete", "acl.role.delete"),
+        ("ACL.RoleSet", "acl.role.upsert"),
+        ("ACL.TokenClone", "acl.token.clone"),
+        ("ACL.TokenDelete", "acl.token.delete"),
+        ("ACL.TokenSet", "acl.token.upsert"),
         ("Catalog.Register", "catalog.register"),
         ("Catalog.Deregister", "catalog.deregister"),
         ("ConfigEntry.Apply", "config_entry.apply"),
@@ -68,6 +75,12 @@ _WRITE_TIMES = {
     )
 }
 """How long the leader takes for these, by method."""
+_READ_TIMES = {
+    "PreparedQuery.Execute": METRICS.sample("prepared-query.execute"),
+    "PreparedQuery.ExecuteRemote": METRICS.sample("prepared-query.execute_remote"),
+    "PreparedQuery.Explain": METRICS.sample("prepared-query.explain"),
+    "Txn.Read": METRICS.sample("txn.read"),
+}
 MAX_DATACENTERS = 2
 """Maximum forwards between datacenters: to the requested one, and from there to the primary."""
 _MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
@@ -231,6 +244,7 @@ async def _forward_to_datacenter(
     forwarding = ForwardingInfo(False, passed.datacenters + 1)
     last_error: ConnectionError | None = None
     for address in context.route(datacenter):
+        METRICS.counter("rpc.cross-dc", datacenter=datacenter.lower()).add()
         try:
             return await context.forward(method, args, address, forwarding)
         except RpcError as error:
@@ -327,7 +341,7 @@ async def _run_on_leader(
 
 async def _execute_read(context: Dispatcher, route: ReadRoute, method: str, args: Query, finish: Finish | None) -> Any:
     """Run a read on this server, and the step that follows it."""
-    next_step = FOLLOW_UPS.get(method)
+    next_step, started = FOLLOW_UPS.get(method), time.perf_counter()
     try:
         if next_step is None:
             return await context.reader.run(route, method, args, finish)
@@ -335,6 +349,9 @@ async def _execute_read(context: Dispatcher, route: ReadRoute, method: str, args
     except Deposed:
         at_once = msgspec.structs.replace(args, min_query_index=0)
         return await _run_on_leader(context, method, at_once, NOT_FORWARDED, finish)
+    finally:
+        if (times := _READ_TIMES.get(method)) is not None:
+            times.add((time.perf_counter() - started) * 1000.0)
 
 
 def _apply_error(error: RaftError) -> RpcError:
