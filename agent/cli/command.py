@@ -45,6 +45,8 @@ class Command(NamedTuple):
     raw: bool = False
     child: bool = False
     mixed: bool = False
+    usage_exit_code: int = 1
+    """The exit code for an invalid flag."""
 
     @property
     def shared(self) -> tuple[Flag, ...]:

@@ -108,7 +108,7 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
                 print(texts.format_command_help(name, command), end="")
                 return 0
             print(f"{usage}\n\n{texts.format_command_help(name, command)}", file=sys.stderr, end="")
-            return 1
+            return command.usage_exit_code
     try:
         if name not in _LATE_FORMAT_CHECK:
             check_format(parsed, command.flags)

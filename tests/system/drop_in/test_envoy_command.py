@@ -46,6 +46,22 @@ def test_an_ingress_gateway_serves_ready_without_register(server):
     assert address_of(listener) == "127.0.0.1:9443"
 
 
+def test_the_default_port_of_ready_yields_to_listeners_and_services(lictor_only, lab):
+    server = lab.start_server()
+    server.put("agent/service/register", {"Kind": "ingress-gateway", "Name": "door", "Port": 8443})
+    assert "listeners" in bootstrap(server, "-gateway=ingress")["static_resources"]
+    server.write_entry("ingress-gateway", "door", Listeners=[{"Port": 8443, "Services": [{"Name": "web"}]}])
+    assert "listeners" not in bootstrap(server, "-gateway=ingress")["static_resources"]
+    server.write_entry("ingress-gateway", "door")
+    server.put("agent/service/register", {"Name": "web", "Port": 8443})
+    assert "listeners" not in bootstrap(server, "-gateway=ingress")["static_resources"]
+
+
+def test_an_empty_backend_port_means_envoys_own_metrics(server):
+    proxy = register_sidecar(server, envoy_prometheus_bind_addr="127.0.0.1:1")
+    assert bootstrap(server, proxy, "-prometheus-backend-port=") == bootstrap(server, proxy)
+
+
 def test_a_gateway_in_the_catalog_needs_no_agent_read(server):
     service = {"Kind": "ingress-gateway", "Service": "far", "Port": 1}
     server.put("catalog/register", {"Node": "other", "Address": "127.0.0.1", "Service": service})

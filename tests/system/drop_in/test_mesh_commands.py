@@ -74,6 +74,10 @@ def test_an_intention_is_shown_in_the_local_time_zone(server):
     assert server.cli("intention", "get", "a", "b", TZ="Asia/Tokyo").stdout.endswith(" JST\n")
 
 
+def test_a_wrong_flag_does_not_look_like_a_denial(server):
+    assert server.cli("intention", "check", "-unknown", "a", "b").returncode == 2
+
+
 def test_a_peering_is_shown_with_its_addresses_and_times(server, lab):
     assert server.cli("peering", "read", "-name=dc2").stderr.startswith("No peering with name dc2 found.")
     establish_peering(server, lab.start_server(datacenter="dc2"))

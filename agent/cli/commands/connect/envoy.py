@@ -21,7 +21,13 @@ from agent.cli.commands.connect.envoy_admin import (
 from agent.cli.commands.connect.envoy_grpc import GrpcPort, check_grpc_port, find_grpc_port
 from agent.cli.commands.connect.envoy_hot_restart import drain_options, next_epoch, parent_command, restart_options
 from agent.cli.commands.connect.envoy_unit import UNIT_FLAGS, enable_unit
-from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, read_address, register_gateway, to_ready_address
+from agent.cli.commands.connect.gateway import (
+    GATEWAYS,
+    choose_ready_address,
+    find_gateway,
+    register_gateway,
+    to_ready_address,
+)
 from agent.cli.commands.connect.proxy import fetch_proxy, find_sidecar
 from agent.cli.commands.connect.service_token import is_stored_token, obtain_service_token
 from agent.cli.errors import CommandError
@@ -180,6 +186,11 @@ def _read_metrics_tls(flags: Flags) -> tuple[str, str, str, str] | None:
     return files if any(files) else None
 
 
+def _read_backend_port(flags: Flags) -> int:
+    """Return the value of -prometheus-backend-port; 0 if it is empty. Raises BootstrapError."""
+    return bind_address("-prometheus-backend-port", f"127.0.0.1:{flags['prometheus-backend-port'] or 0}", 0).port
+
+
 def _read_settings(flags: Flags, proxy: dict[str, Any]) -> dict[str, Any]:
     """Return the settings of a proxy or of `proxy-defaults`, with their keys in lower case."""
     settings = {} if flags["no-central-config"] else proxy.get("Config") or {}
@@ -223,7 +234,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
     settings = _read_settings(flags, proxy)
     is_ingress = service["Kind"] == ServiceKind.INGRESS_GATEWAY if flags["node-name"] else kind == "ingress"
     if is_ingress and ready is None and not settings.get("envoy_ready_bind_addr"):
-        ready = to_ready_address(read_address(flags))
+        ready = choose_ready_address(api, flags, service)
     if not flags["bootstrap"] and not flags["node-name"]:
         _check_permission(api, service)
     elif not api.token and api.request("GET", "/v1/acl/token/self").status == 403:
@@ -246,7 +257,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         access_logs=proxy.get("AccessLogs") or {},
         ready=ready,
         old_tags=not flags["omit-deprecated-tags"],
-        metrics_backend=flags["prometheus-backend-port"],
+        metrics_backend=_read_backend_port(flags),
         metrics_path=flags["prometheus-scrape-path"],
         metrics_tls=_read_metrics_tls(flags),
         namespace=stored(service.get("Namespace") or ""),
@@ -277,7 +288,7 @@ def _collect_host_settings(flags: Flags, api: ApiClient, admin: Address, ready: 
         access_logs=defaults.get("AccessLogs") or {},
         ready=ready,
         old_tags=not flags["omit-deprecated-tags"],
-        metrics_backend=flags["prometheus-backend-port"],
+        metrics_backend=_read_backend_port(flags),
         metrics_path=flags["prometheus-scrape-path"],
         metrics_tls=_read_metrics_tls(flags),
         hosts_namespaces=_has_namespaces(api),

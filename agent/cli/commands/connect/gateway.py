@@ -13,7 +13,7 @@ from http_client.api.protocol import ApiError
 from mesh.envoy.bootstrap.config import Address
 from model.go.errors import format_address
 from model.go.template import TemplateError
-from model.kinds import ServiceKind
+from model.kinds import EntryKind, ServiceKind
 
 GATEWAYS = {
     "api": ServiceKind.API_GATEWAY,
@@ -46,7 +46,7 @@ def register_gateway(api: ApiClient, flags: Flags, kind: str, proxy_id: str) -> 
     An API gateway has no check, as its ports depend on its configuration entry.
     """
     name = flags["service"] or GATEWAYS[kind]
-    address = read_address(flags) if flags["address"] else Address(_fetch_agent_address(api), DEFAULT_PORT)
+    address = _read_address(flags) if flags["address"] else Address(_fetch_agent_address(api), DEFAULT_PORT)
     wan_address = _parse_address("-wan-address", flags["wan-address"])
     tagged = {"lan": address, "wan": wan_address}
     registration = {
@@ -72,7 +72,7 @@ def register_gateway(api: ApiClient, flags: Flags, kind: str, proxy_id: str) -> 
     return address
 
 
-def read_address(flags: Flags) -> Address:
+def _read_address(flags: Flags) -> Address:
     """Return the value of -address; its host may be empty. Raises CommandError."""
     return _parse_address("-address", flags["address"])
 
@@ -80,6 +80,20 @@ def read_address(flags: Flags) -> Address:
 def to_ready_address(address: Address) -> Address:
     """Return where an ingress gateway with this address serves /ready."""
     return address if address.is_ip else address._replace(host=_LOOPBACK)
+
+
+def choose_ready_address(api: ApiClient, flags: Flags, gateway: dict[str, Any]) -> Address | None:
+    """Return where an ingress gateway that others registered serves /ready. Raises CommandError, ApiError.
+
+    None if there is no -address, and one of its listeners or another service of the agent has the default port.
+    """
+    if not flags["address"]:
+        entry = api.find(f"/v1/config/{EntryKind.INGRESS_GATEWAY}/{gateway['Service']}") or {}
+        services = () if flags["node-name"] else api.get("/v1/agent/services").values()
+        others = [service for service in services if service["ID"] != gateway["ID"]]
+        if any(item.get("Port") == DEFAULT_PORT for item in (*others, *(entry.get("Listeners") or ()))):
+            return None
+    return to_ready_address(_read_address(flags))
 
 
 def _compose_bind_settings(flags: Flags, wan_address: Address) -> dict[str, Any]:
@@ -90,7 +104,7 @@ def _compose_bind_settings(flags: Flags, wan_address: Address) -> dict[str, Any]
             raise CommandError("-bind-address: must be NAME=IP or NAME=IP:PORT")
         addresses = {name: _to_tagged_address(bind) for name, bind in binds.items()}
         return {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_addresses": addresses}
-    address, local_hosts = read_address(flags), {str(item.ip) for item in list_host_addresses()}
+    address, local_hosts = _read_address(flags), {str(item.ip) for item in list_host_addresses()}
     if {address.host, wan_address.host} <= local_hosts:
         return {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_tagged_addresses": True}
     if address.host not in {"", "0.0.0.0", "::", *local_hosts}:

@@ -298,12 +298,7 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
             Flag("no-central-config", "Ignore the proxy's settings for the bootstrap configuration.", "bool", False),
             Flag("node-name", "Node of a proxy that is registered only in the catalog. Requires -proxy-id."),
             Flag("omit-deprecated-tags", "Omit deprecated metric tags, which old dashboards use.", "bool", False),
-            Flag(
-                "prometheus-backend-port",
-                "Port of a program that merges the service's metrics with Envoy's.",
-                "count",
-                0,
-            ),
+            Flag("prometheus-backend-port", "Port of a program that merges the service's metrics with Envoy's."),
             Flag("prometheus-ca-file", "CA certificates (PEM) to verify those clients that present a certificate."),
             Flag("prometheus-ca-path", "Accepted instead of -prometheus-ca-file; Envoy then verifies no client."),
             Flag("prometheus-cert-file", "Certificate for serving metrics over TLS."),
@@ -553,6 +548,7 @@ if they are not, and 2 if the check failed.
         TENANT,
         "Error checking the connection",
         ("service",),
+        usage_exit_code=2,
     ),
     "intention create": Command(
         ".intention",
