@@ -29,6 +29,7 @@ def update_server_gauges(server: Server, follower_health: FollowerHealth, metric
     metrics.set_gauge("raft.peers", float(len(raft.servers)))
     metrics.set_gauge("raft.applied_index", float(raft.applied_index))
     metrics.set_gauge("raft.last_index", float(raft.last_index))
+    metrics.set_gauge("raft.fsm.lastRestoreDuration", raft.last_restore_seconds * 1000.0)
     metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads + server.views.sources.subscriptions))
     metrics.set_gauge("members.attached", float(len(server.agent_streams)))
     health = server.autopilot.health(server.config.node_id) if is_leader else follower_health
@@ -59,13 +60,12 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
         metrics.set_gauge("mesh.trust_domain.staleness", float(since and round(time.time() - since)), domain=entry.name)
     root = store.connect_ca.active_root()
     if root is not None:
-        seconds_left = float(round(root.not_after.unix - time.time()))
-        metrics.set_gauge("mesh.active-root-ca.expiry", seconds_left)
-        issuer = find_issuer(root)
-        signing_seconds_left = (
-            seconds_left if issuer is None else float(round(issuer.not_valid_after_utc.timestamp() - time.time()))
-        )
-        metrics.set_gauge("mesh.active-signing-ca.expiry", signing_seconds_left)
+        begin, end = root.not_before.unix, root.not_after.unix
+        metrics.set_gauge("mesh.active-root-ca.expiry", float(round(end - time.time())))
+        if (issuer := find_issuer(root)) is not None:
+            begin, end = issuer.not_valid_before_utc.timestamp(), issuer.not_valid_after_utc.timestamp()
+        metrics.set_gauge("mesh.active-signing-ca.expiry", float(round(end - time.time())))
+        metrics.set_gauge("mesh.active-signing-ca.lifetime", end - begin)
 
 
 def update_state_gauges(store: Store, datacenter: str, metrics: Metrics) -> None:

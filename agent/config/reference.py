@@ -182,7 +182,7 @@ and between two of them.
 
 Gauges of the Go runtime show the closest equivalent in Python: `runtime.alloc_bytes` is resident memory, \
 `runtime.sys_bytes` mapped memory, `runtime.num_goroutines` the number of tasks.
-Quantiles for Prometheus cover the last 128 values of the current interval.
+Quantiles for Prometheus cover the last 128 values of the current interval and the one before.
 statsd receives up to 128 values each second, with their sampling rate if there were more.
 
 ## Keys

@@ -31,8 +31,9 @@ _DOUBLE_PREFIXED = (
 _RENAMED = {
     "mesh.active-root-ca.expiry": "mesh.active_root_ca.expiry",
     "mesh.active-signing-ca.expiry": "mesh.active_signing_ca.expiry",
+    "raft.snapshot.create": "raft.snapshot.persist",
 }
-"""The metrics that were renamed in Consul 2."""
+"""The metrics that were renamed in Consul 2, or that measure two of Consul's steps."""
 _STATSD_LABELS = {
     "agent.tls.cert.expiry": (),
     "peering.exported_services": ("peer_name", "peer_id"),
@@ -172,7 +173,9 @@ def format_statsd(
             variants = [gauge.labels]
             if tags is None and gauge.name in _STATSD_LABELS:
                 variants.append(tuple((key, dict(gauge.labels)[key]) for key in _STATSD_LABELS[gauge.name]))
-            names = naming.full_names(gauge.name, with_host=tags is None)  # DogStatsD adds the host as a tag.
+            names = naming.full_names(gauge.name, with_host=True)
+            if tags is not None:  # Consul's names for DogStatsD never have the host; those of lictor 0.8.0 do.
+                names = list(dict.fromkeys(naming.full_names(gauge.name, with_host=False) + names))
             lines += [_format_statsd_line(name, labels, value_text, tags) for name in names for labels in variants]
     for series, added, values, count in updates:
         texts = []

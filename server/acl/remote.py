@@ -13,6 +13,7 @@ from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.rules import empty_rules
 from model.errors import ACLNotFound, RpcError
+from model.metrics import METRICS
 from model.structs.acl import ACLToken, ACLTokenGetRequest, ACLTokenResponse
 from server.acl.resolver import authorizer_of
 from server.acl.settings import AclSettings
@@ -27,6 +28,8 @@ UNKNOWN_TTL = 1.0
 """Seconds for which a token counts as unknown: it may be new, and the server that was asked a moment behind."""
 _MAX_CACHED_TOKENS = 1024
 """Maximum cached tokens, for valid and for unknown ones each."""
+_CACHE_HITS = METRICS.counter("acl.token.cache_hit")
+_CACHE_MISSES = METRICS.counter("acl.token.cache_miss")
 ReadToken = Callable[[ACLTokenGetRequest], Awaitable[ACLTokenResponse]]
 """Calls `ACL.TokenRead` on another server; raises RpcError."""
 
@@ -88,7 +91,10 @@ class RemoteTokens:
             cached = self._unknown_tokens.get(secret)
         ttl = self._settings.token_ttl
         if cached is None or self._clock() - cached.at >= (ttl if cached.authorizer else min(ttl, UNKNOWN_TTL)):
+            _CACHE_MISSES.add()
             self._store(secret, await self._fetch(secret, cached))
+        else:
+            _CACHE_HITS.add()
 
     def authorizer(self, secret: str) -> TokenAuthorizer:
         """Return the authorizer of a token that `refresh` has read. Raises RpcError.

@@ -60,6 +60,7 @@ class Applier:
         """The members as of that entry."""
         self.applied_bytes = 0
         """Bytes of all commands so far."""
+        self.last_restore_seconds = 0.0
 
     @property
     def has_partial_command(self) -> bool:
@@ -197,9 +198,11 @@ class Applier:
         if latest is None or latest[0].meta.index <= self.index:
             return
         stored, source = latest
+        began = time.perf_counter()
         with contextlib.closing(source):
             decoded = await self._thread.run(self._fsm.decode, source)
         self._fsm.install(decoded)
+        self.last_restore_seconds = time.perf_counter() - began
         self._reassembler.clear()
         for piece in self._fsm.pop_chunks():
             self._reassembler.add(piece)

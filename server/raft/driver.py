@@ -382,6 +382,11 @@ class RaftNode:
         return self._applier.index, self._applier.term
 
     @property
+    def last_restore_seconds(self) -> float:
+        """How long it took to load the last snapshot; 0 if none was loaded."""
+        return self._applier.last_restore_seconds
+
+    @property
     def applied_index(self) -> int:
         """The last index that the state machine has seen."""
         return self._applier.index

@@ -224,6 +224,12 @@ def test_sampled_values_are_sent_with_their_sample_rate() -> None:
     assert len(lines) == MAX_RECENT and all(line.endswith("|ms|@0.25") for line in lines)
 
 
+def test_dogstatsd_gets_gauges_with_and_without_the_host() -> None:
+    naming = MetricNames(Telemetry(dogstatsd_address="127.0.0.1:1"), "host")
+    lines = format_statsd(_filled().poll_gauges(), [], naming, ())
+    assert lines == ["consul.raft.peers:3|g", "consul.host.raft.peers:3|g"]
+
+
 def test_quantiles_cover_this_interval_and_the_last() -> None:
     metrics = Metrics()
     for value in (9.0, 1.0):

@@ -51,9 +51,22 @@ def test_requests_are_timed(leader):
         assert read(leader, f"consul_{name}_count"), name
 
 
-def test_a_blocked_registration_is_counted(leader, lab):
-    client = lab.launch_client(leader, **SETTINGS | {"acl": acl_settings({"agent": ""})}, service={"name": "blocked"})
+def test_a_blocked_registration_is_counted(leader, shared_lab):
+    settings = SETTINGS | {"acl": acl_settings({"agent": ""})}
+    client = shared_lab.launch_client(leader, **settings, service={"name": "blocked"})
     client.until(lambda: read(client, "consul_acl_blocked_service_registration"))
+    assert read(client, "consul_acl_token_cache_miss") and read(client, "consul_acl_token_cache_hit")
+
+
+def test_writing_and_loading_a_snapshot_are_timed(lab):
+    server = lab.start_server(**SETTINGS, raft_snapshot_threshold=1, raft_snapshot_interval="1s")
+    server.until(lambda: server.put("kv/a", 1) and read(server, "consul_raft_snapshot_persist_count") > 1)
+    server.restart()
+    assert read(server, "consul_raft_fsm_lastRestoreDuration") >= 0  # Consul rounds it down to milliseconds.
+
+
+def test_the_signing_certificate_has_a_lifetime(lictor_only, leader):
+    leader.until(lambda: read(leader, "consul_mesh_active_signing_ca_lifetime"))
 
 
 def test_a_secondary_datacenter_reports_its_replication(leader, lab):
@@ -92,7 +105,7 @@ def receive_line(receiver, part):
     return next(line for line in lines if part in line)
 
 
-def test_only_statsd_has_the_host_in_names(lab):
+def test_dogstatsd_gets_names_without_the_host(lab):
     with socket.socket(type=socket.SOCK_DGRAM) as statsd, socket.socket(type=socket.SOCK_DGRAM) as dogstatsd:
         telemetry = {}
         for key, receiver in (("statsd_address", statsd), ("dogstatsd_addr", dogstatsd)):
