@@ -79,7 +79,8 @@ class Mesh(ExitStack):
         options = "--log-level warn --concurrency 1 --drain-time-s 1"  # Old connections are to see changes soon, too.
         words = (
             *("connect", "envoy", *(chosen or (f"-sidecar-for={ident}",)), f"-admin-bind=127.0.0.1:{admin}"),
-            "-ignore-envoy-compatibility",  # The agent may be Consul 1.16, which knows only older Envoys.
+            # Consul 1.16 knows only older Envoys. lictor counts traffic only if it has checked the version.
+            f"-ignore-envoy-compatibility={self.agent.program != Agent.program}",
             *(f"-grpc-addr=127.0.0.1:{self.agent.ports['grpc']}", "--", *options.split()),
         )
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
