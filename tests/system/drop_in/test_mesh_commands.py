@@ -76,6 +76,7 @@ def test_an_intention_is_shown_in_the_local_time_zone(server):
 
 def test_a_wrong_flag_does_not_look_like_a_denial(server):
     assert server.cli("intention", "check", "-unknown", "a", "b").returncode == 2
+    assert server.cli("intention", "match", "-unknown", "a").returncode == 2
 
 
 def test_a_peering_is_shown_with_its_addresses_and_times(server, lab):

@@ -52,3 +52,9 @@ def test_a_ca_signs_what_its_extensions_allow(program, tmp_path, extension, flag
 
 def test_an_expired_ca_signs_nothing(program, tmp_path):
     assert create_certificate(program, tmp_path, days=-2) == 1
+
+
+def test_the_domain_may_end_with_a_dot(program, tmp_path):
+    for words in ("ca", "create"), ("cert", "create", "-server"):
+        subprocess.run([program, "tls", *words, "-domain=consul."], cwd=tmp_path, timeout=120, check=True)
+    assert (tmp_path / "dc1-server-consul.-0.pem").exists()

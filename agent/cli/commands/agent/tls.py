@@ -19,13 +19,13 @@ def create_ca(flags: Flags) -> int:
     problem = _check_flags(flags)
     if problem:
         return fail(problem)
-    domain = flags["domain"]
+    domain = flags["domain"].removesuffix(".")  # Only file names keep the dot.
     constraints: tuple[str, ...] = ()
     if flags["name-constraint"]:
         constraints = tuple(dict.fromkeys((*_read_names(flags, "additional-name-constraint"), "localhost", domain)))
     elif flags["additional-name-constraint"]:
         return fail("-additional-name-constraint has no effect without -name-constraint")
-    certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
+    certificate, key = Path(f"{flags['domain']}-agent-ca.pem"), Path(f"{flags['domain']}-agent-ca-key.pem")
     for path in (certificate, key):
         if path.exists():
             return fail(f"{path} already exists.")
@@ -60,7 +60,7 @@ def create_certificate(flags: Flags) -> int:
     certificate_request = CertificateSpec(
         role,
         datacenter,
-        domain,
+        domain.removesuffix("."),
         flags["node"],
         _read_names(flags, "additional-dnsname"),
         _read_names(flags, "additional-ipaddress"),
@@ -92,7 +92,8 @@ def _check_flags(flags: Flags) -> str:
     if flags.arguments:
         return f"Unexpected argument: {flags.arguments[0]}"
     for name in ("domain", "dc"):
-        if name in flags.values and not re.fullmatch(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", flags[name]):
+        text = flags[name].removesuffix(".") if name == "domain" else flags.values.get(name)
+        if text is not None and not re.fullmatch(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", text):
             return f"-{name}={flags[name]}: it must consist of letters, digits, - and _, separated by dots"
     return ""
 

@@ -635,6 +635,7 @@ Lists the intentions that apply to connections to a service (with -source: from 
         TENANT,
         "Error matching the connection",
         ("service",),
+        usage_exit_code=2,
     ),
     "troubleshoot ports": Command(
         ".troubleshoot",
