@@ -63,7 +63,7 @@ def format_prometheus(readings: Iterable[Reading], naming: MetricNames) -> bytes
 
 
 def format_process_metrics() -> bytes:
-    """Return the standard `process_` series, to which no prefix or filter applies; nothing without /proc."""
+    """Return the standard series of the process, to which no prefix or filter applies; nothing without /proc."""
     return generate_latest(ProcessCollector(registry=None))
 
 
