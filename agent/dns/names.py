@@ -49,7 +49,9 @@ class ParsedName(NamedTuple):
     @property
     def is_parent(self) -> bool:
         """Whether it may also be the end of a longer name, as `_tcp.service` and `port.web.service` are."""
-        return self.tag.lower() in ("port", "_tcp") if self.tag else self.name.startswith("_")
+        if self.tag:
+            return self.tag.lower() in ("port", "_tcp")
+        return self.name.startswith("_") and self.name != "_" and "." not in self.name and not self.port
 
 
 def parse(labels: list[str], own_datacenter: str) -> ParsedName:
@@ -113,7 +115,8 @@ def parse_with_group(labels: list[str], parse_rest: Callable[[list[str]], Parsed
 def make_descendant(labels: list[str], own_datacenter: str) -> list[str]:
     """Return the labels of a service's name below the end of a name, such as `service.dc1` or `peer`."""
     first = labels[0].lower()
-    if first in KINDS or first.startswith("_"):
+    is_protocol = first.startswith("_") and not any(label.lower() in KINDS for label in labels)  # As in `_tcp.dc1`.
+    if first in KINDS or is_protocol:
         return ["_any", *labels]
     if first in (*_QUALIFIERS, _GROUP):
         return ["any", "service", own_datacenter if first == "dc" else DEFAULT_NAMESPACE, *labels]

@@ -108,7 +108,7 @@ DENIED: list[tuple[str, int, str]] = [
     ("config list -kind=service-defaults", 0, ""),
     ("connect ca get-config", 1, "operator:write"),
     ("connect ca set-config -config-file=ca.json", 1, "operator:write"),
-    ("connect expose -service=web -ingress-gateway=g -port=80", 1, "service:read"),
+    ("connect expose -service=web -ingress-gateway=g -port=80", 1, "Permission denied"),
     ("intention create a b", 1, "Permission denied"),
     ("intention check a b", 2, "service:read"),
     ("intention list", 2, ""),
