@@ -159,10 +159,11 @@ class ApiClient:
         from http_client.request import follow_redirect, parse_url
         from http_client.response import ExchangeError
 
+        may_redirect = source is None and "/v1/" in request.url  # That of `/` tells where the UI is.
         for _ in range(MAX_REDIRECTS + 1):
             tls = self.config.load_tls() if parse_url(request.url).secure else None
             with send(request, self._timeout, tls, socket_path, source, on_send=on_send) as response:
-                redirect = follow_redirect(request, response.head) if source is None else None
+                redirect = follow_redirect(request, response.head) if may_redirect else None
                 if redirect is None or not _is_safe_redirect(request, redirect):
                     yield response
                     return
