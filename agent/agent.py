@@ -55,6 +55,7 @@ from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
 from agent.services.namespace_tracker import NamespaceTracker
 from agent.services.proxy_tokens import ProxyTokens
+from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
 from agent.telemetry.driver import TelemetryDriver
 from agent.traffic.collector import TrafficCollector
@@ -160,7 +161,9 @@ class Agent:
         self._configure_checks()
         defaults_caller = NamespacedCaller(self.delegate, self._has_namespaces)
         self.central_defaults = (
-            CentralDefaults(defaults_caller, self.local, config.datacenter, self._has_namespaces)
+            CentralDefaults(
+                defaults_caller, self.local, RegistrationStore(data.path), config.datacenter, self._has_namespaces
+            )
             if config.central_config
             else None
         )

@@ -10,7 +10,7 @@ import msgspec
 from model.budget import charge
 from model.kinds import SERF_HEALTH
 from model.names import SERVERS_SERVICE
-from model.scoped_ids import ScopedID, check_key, service_key
+from model.scoped_ids import ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService
 
 _SERVERS_SERVICE = ScopedID(SERVERS_SERVICE)
@@ -49,13 +49,19 @@ def compute_catalog_diff(
         == (node.id, node.address, node.tagged_addresses or {}, node.meta or {})
         and node.locality in (None, remote_node.locality)
     )
+    relabelled = {  # The catalog copies a service's name and tags to a check only when that is written.
+        key
+        for key, remote in registered.items()
+        if key in services and (services[key].service, services[key].tags or []) != (remote.service, remote.tags or [])
+    }
     return CatalogDiff(
         node=not same_node,
         register_services=[key for key, item in services.items() if not is_same_service(item, registered.get(key))],
         register_checks=[
             key
             for key, item in checks.items()
-            if not _is_same_check(item, registered_checks.get(key), key in deferred_outputs)
+            if owner_key(item) in relabelled
+            or not _is_same_check(item, registered_checks.get(key), key in deferred_outputs)
         ],
         deregister_services=[
             key for key in registered if key not in services and not (is_server and key == _SERVERS_SERVICE)

@@ -3,7 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
+import msgspec
+
 from agent.services.local_state import LocalState
+from agent.services.registration_store import RegistrationStore, StoredDefaults
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from model.kinds import PROXY_KINDS
 from model.namespaces import spelled
@@ -22,10 +25,16 @@ class CentralDefaults:
     """Follows the defaults of each proxy, from its registration (see `LocalState.on_change`) to its removal."""
 
     def __init__(
-        self, caller: Caller, local: LocalState, datacenter: str, has_namespaces: Callable[[], bool] = lambda: False
+        self,
+        caller: Caller,
+        local: LocalState,
+        store: RegistrationStore,
+        datacenter: str,
+        has_namespaces: Callable[[], bool] = lambda: False,
     ) -> None:
         self._caller = caller
         self._local = local
+        self._store = store
         self._datacenter = datacenter
         self._has_namespaces = has_namespaces
         self._long_polls: dict[ScopedID, tuple[NodeService, LongPoll[None]]] = {}
@@ -43,9 +52,15 @@ class CentralDefaults:
         if registered is not None and registered.kind in PROXY_KINDS:
             self._local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_HOLD, self._local.release, service_id, HOLD_REASON)
-            self._long_polls[service_id] = registered, self._follow(registered)
+            stored = self._store.load_defaults(service_id)
+            self._long_polls[service_id] = registered, self._follow(registered, stored)
+            if stored.defaults is not None and stored.name == defaults_name(registered):
+                has_namespaces = bool(registered.namespace) or self._has_namespaces()
+                self._local.set_provisional_service(with_defaults(registered, stored.defaults, has_namespaces))
+        elif previous is not None:
+            self._store.discard("services/defaults", service_id)
 
-    def _follow(self, registered: NodeService) -> LongPoll[None]:
+    def _follow(self, registered: NodeService, stored: StoredDefaults) -> LongPoll[None]:
         service_id = service_key(registered)
 
         def has_namespaces() -> bool:
@@ -66,11 +81,16 @@ class CentralDefaults:
             )
 
         def apply_defaults(reply: ServiceConfigResponse) -> None:
+            nonlocal stored
             if has_namespaces() != asked_with_namespaces:  # Such as on a client that knew no server when it asked.
                 long_poll.refresh_now()
                 return
             self._local.set_effective_service(with_defaults(registered, reply, has_namespaces()))
             self._local.release(service_id, HOLD_REASON)
+            current = StoredDefaults(defaults_name(registered), msgspec.structs.replace(reply, index=0, last_contact=0))
+            if current != stored:
+                stored = current
+                self._store.write_defaults(service_id, stored)
 
         long_poll: LongPoll[None] = LongPoll(
             self._caller,

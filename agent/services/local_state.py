@@ -48,6 +48,11 @@ ANNOUNCE_TIMEOUT = 3.0
 """Seconds for which a stopping agent waits for the servers."""
 
 
+def with_owner(check: HealthCheck, service: NodeService) -> HealthCheck:
+    """Return a check with the name and the tags of its service."""
+    return msgspec.structs.replace(check, service_name=service.service, service_tags=list(service.tags or ()))
+
+
 class LocalState:
     """Services and checks by ID and namespace. `on_change` gets a service (or `THE_NODE`) after every change."""
 
@@ -157,7 +162,8 @@ class LocalState:
     def put_service(self, service: NodeService, token: str = "") -> None:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""
         effective, service_id = service, service_key(service)
-        if self.registered.get(service_id) == service:
+        previous = self.registered.get(service_id)
+        if previous == service:
             effective = self.services[service_id]  # With its central defaults and overridden tags.
         elif service.enable_tag_override:
             self._recently_registered.add(service_id)
@@ -167,6 +173,10 @@ class LocalState:
             self._changes.mark_service(service_id)
         self.registered[service_id], self.services[service_id] = service, effective
         _store_token(self._service_tokens, service_id, token)
+        if previous is not None and (previous.service, previous.tags) != (service.service, service.tags):
+            for check in self.checks_of(service_id):
+                self.checks[check_key(check)] = with_owner(check, service)
+                self._changes.mark_check(check_key(check))
         self._notify_change(service_id)
 
     def prefer_catalog_tags(self) -> None:
@@ -189,6 +199,11 @@ class LocalState:
         if self.has_central_defaults:
             return self._effective_proxies.get(proxy_id)
         return EffectiveProxy(self.services[proxy_id]) if proxy_id in self.services else None
+
+    def set_provisional_service(self, service: NodeService) -> None:
+        """Show a proxy with its last known defaults, for its bootstrap. They are not trusted to configure it."""
+        service_id = service_key(service)
+        self.services[service_id] = msgspec.structs.replace(service, tags=self.services[service_id].tags)
 
     def set_effective_service(self, service: NodeService) -> None:
         """Replace the synced form of a registered service, which is not stored on disk."""

@@ -3,7 +3,7 @@
 Below the data directory: `services/`, `checks/` (definitions and rows), `checks/state/` (the status of TTL checks,
 and its expiry). A file is named by the hash of the ID, so that any ID is valid. Writes are atomic; damaged files are
 reported and skipped. Names and contents are those of Consul's agents, so that an agent of either kind can continue
-with the files of the other.
+with the files of the other. Only `services/defaults/`, the last central defaults of proxies, has a form of its own.
 
 Each namespace but `default` has the same folders below `namespaces/NAME/`. Agents without namespaces do not look there,
 so they never take those registrations for ones in `default`.
@@ -24,16 +24,18 @@ from typing import Any, Literal, NamedTuple, get_args
 import msgspec
 
 from agent.services.file_updates import TEMPORARY_SUFFIX, FileUpdate, replace_without_flush
+from model.codec.wire import Wire, WireError, pack, unpack
 from model.go.errors import go_text
 from model.go.json import JsonError, decode_json, encode_json
 from model.kinds import CHECK_STATUSES, CRITICAL
 from model.namespaces import Stored, is_valid_name, stored
 from model.scoped_ids import ScopedID, check_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
+from model.structs.config_rpc import ServiceConfigResponse
 
 log = logging.getLogger("lictor.agent")
 
-Kind = Literal["services", "checks", "checks/state"]
+Kind = Literal["services", "services/defaults", "checks", "checks/state"]
 _API_SOURCE = "remote"
 """Marks registrations by the API, not by configuration files."""
 _NAMESPACES = "namespaces"
@@ -46,6 +48,13 @@ class CheckState(NamedTuple):
     status: str
     output: str
     ttl: float
+
+
+class StoredDefaults(Wire, frozen=True):
+    """The central defaults of a proxy, and the name of the service for which they were resolved."""
+
+    name: str = ""
+    defaults: ServiceConfigResponse | None = None
 
 
 class RegistrationStore:
@@ -100,6 +109,26 @@ class RegistrationStore:
             if time.monotonic() - self._last_warning >= _WARNING_INTERVAL:
                 self._last_warning = time.monotonic()
                 log.warning("The status of a check will not survive a restart: check=%s error=%s", check_id, error)
+
+    def write_defaults(self, proxy_id: ScopedID, defaults: StoredDefaults) -> None:
+        """Store a proxy's central defaults; a failure is only logged."""
+        if (path := self._path("services/defaults", proxy_id)) is None:
+            return
+        try:
+            replace_without_flush(path, pack(defaults))
+        except OSError as error:
+            log.warning("The defaults of a proxy will not survive a restart: proxy=%s error=%s", proxy_id, error)
+            _discard(path)
+
+    def load_defaults(self, proxy_id: ScopedID) -> StoredDefaults:
+        """Return a proxy's last central defaults; empty ones if there are none."""
+        path = self._path("services/defaults", proxy_id)
+        try:
+            if path is not None and path.exists():
+                return unpack(StoredDefaults, path.read_bytes())
+        except (OSError, WireError) as error:
+            log.error("cannot load the defaults of a proxy: file=%s error=%s", path, error)
+        return StoredDefaults()
 
     def discard(self, kind: Kind, identifier: ScopedID) -> None:
         """Remove an entry that is no longer needed; a failure is only logged."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from agent.checks.alias import DEBOUNCE, AliasContext
-from agent.checks.probe import ProbeContext
+from agent.checks.probe import ProbeAborted, ProbeContext
 from agent.checks.runner import CheckRunner
 from agent.config.definitions.checks import is_alias
 from agent.config.definitions.services import (
@@ -28,7 +28,7 @@ from agent.config.settings import Config
 from agent.config.validation import parse_definitions
 from agent.services.changes import Change, ChangeQueue, Plan
 from agent.services.exposed_checks import ExposedChecks
-from agent.services.local_state import LocalState
+from agent.services.local_state import LocalState, with_owner
 from agent.services.node_catalog import NodeRows
 from agent.services.registration_store import RegistrationStore
 from mesh.services.idle_sidecars import add_advice
@@ -86,7 +86,7 @@ class Registrations:
             local, ports.expose_min_port, ports.expose_max_port, lambda proxy_id: reads_http(proxy_id) is not False
         )
         tools = ProbeContext(config.check_output_max_size)
-        self.checks = CheckRunner(self._on_check_result, surroundings, tools, self._last_output, self.exposed.reroute)
+        self.checks = CheckRunner(self._on_check_result, surroundings, tools, self._last_output, self._prepare_run)
         self._critical_since: dict[ScopedID, float] = {}
         self._paused: set[ScopedID] = set()
         """Services whose checks pass without running."""
@@ -152,8 +152,10 @@ class Registrations:
         self._apply(from_files)
         for service_id in from_files.services:
             self._store.discard("services", service_id)
-        for check, definition, token in self._store.load_checks():
-            is_orphan = check.service_id and owner_key(check) not in self.local.services
+        for stored, definition, token in self._store.load_checks():
+            owner = self.local.services.get(owner_key(stored))
+            check = stored if owner is None else with_owner(stored, owner)
+            is_orphan = check.service_id and owner is None
             if is_orphan or check_key(check) in from_files.checks:
                 self._store.discard("checks", check_key(check))
             elif definition is None:
@@ -185,20 +187,16 @@ class Registrations:
 
         Raises DefinitionError, JsonError, StorageError, leaving everything unchanged.
         """
-        await self.commit(partial(self._plan_reload, config))
+        await self.commit(partial(self._plan_files, config))
         self._config = config
         self.checks.tools.limit = config.check_output_max_size
         self.local.output_interval = config.check_update_interval
 
-    def _plan_reload(self, config: Config) -> Change:
-        """Replace the files' definitions, and remove the API's script checks if they are no longer allowed."""
-        change = self._plan_files(config)
-        if not config.enable_script_checks:
-            scripts = {key for key, check in self.local.definitions.items() if check and check.script_args}
-            for key in scripts.difference(self.local.checks_from_files, change.checks, change.removed_checks):
-                log.warning("Removed a script check, as enable_script_checks is not set: check=%s", key)
-                change.removed_checks.append(key)
-        return change
+    def _prepare_run(self, check_id: ScopedID, check: CheckType) -> CheckType:
+        """Return the definition for a check's next run. Raises ProbeAborted if a reload has forbidden it."""
+        if check.script_args and not self._config.enable_script_checks and check_id not in self.local.checks_from_files:
+            raise ProbeAborted("enable_script_checks is not set: this check does not run, and a restart removes it")
+        return self.exposed.reroute(check_id, check)
 
     async def drop_namespace(self, namespace: Stored) -> None:
         """Remove what was registered through the API in a deleted namespace. Raises StorageError."""

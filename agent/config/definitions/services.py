@@ -5,7 +5,7 @@
 
 import ipaddress
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -112,6 +112,22 @@ def validate_address(address: str) -> None:
         raise DefinitionError("Invalid service address")
 
 
+def validate_families(tagged: Mapping[str, ServiceAddress]) -> None:
+    """Raise DefinitionError for an IP address under a tag of the other family, where DNS cannot use it."""
+    for tag in ("lan_ipv4", "lan_ipv6", "wan_ipv4", "wan_ipv6"):
+        if tag in tagged and (family := _family_of(tagged[tag].address)) and not tag.endswith(family):
+            raise DefinitionError(f'Service tagged address "{tag}" must be a valid {tag[4:]} address', 500)
+
+
+def _family_of(address: str) -> str:
+    """Return "ipv4" or "ipv6"; "" for a host name."""
+    try:
+        ip = ipaddress.ip_address(address)
+    except ValueError:
+        return ""
+    return "ipv6" if ip.version == 6 and ip.ipv4_mapped is None else "ipv4"
+
+
 def validate_statuses(checks: Iterable[CheckType]) -> None:
     """Raise DefinitionError for an initial status that the API rejects but files allow."""
     if any(check.status and check.status not in CHECK_STATUSES for check in checks):
@@ -194,14 +210,11 @@ def _raise_problems(problems: list[str]) -> None:
 
 def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:
     tagged = dict(definition.tagged_addresses or {})
-    if not definition.address:
+    family = _family_of(definition.address)
+    if not family:
         return tagged
     port = definition.port or default_port(definition.ports or ())
-    try:
-        version = ipaddress.ip_address(definition.address).version
-    except ValueError:
-        return tagged
-    for name in (f"lan_ipv{version}", f"wan_ipv{version}"):
+    for name in (f"lan_{family}", f"wan_{family}"):
         tagged.setdefault(name, ServiceAddress(address=definition.address, port=port))
     return tagged
 

@@ -8,6 +8,7 @@ import pytest
 
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
+from agent.services.registration_store import RegistrationStore
 from model.errors import NoLeader
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ConnectProxyConfig, MeshGatewayConfig, Node, NodeService
@@ -47,7 +48,7 @@ def cluster() -> Cluster:
 @pytest.fixture
 async def local(cluster: Cluster) -> AsyncIterator[LocalState]:
     state = LocalState(cluster, Node(node="n1"), False)
-    central = CentralDefaults(cluster, state, "dc1")
+    central = CentralDefaults(cluster, state, RegistrationStore(None), "dc1")
     yield state
     await central.stop()
 
@@ -120,7 +121,7 @@ async def test_only_a_reply_ends_the_wait_for_defaults_even_an_empty_one(cluster
 
 async def test_a_refresh_interrupts_the_blocking_query(cluster: Cluster) -> None:
     local = LocalState(cluster, Node(node="n1"), False)
-    central = CentralDefaults(cluster, local, "dc1")
+    central = CentralDefaults(cluster, local, RegistrationStore(None), "dc1")
     local.put_service(proxy())
     await until_async(lambda: len(cluster.asked) == 2)
     cluster.mode = "remote"  # As another token may see it, at the same index.
@@ -137,7 +138,7 @@ async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState
 
 async def test_defaults_are_requested_again_once_namespaces_turn_out_to_be_enabled(cluster: Cluster) -> None:
     local = LocalState(cluster, Node(node="n1"), False)
-    central = CentralDefaults(cluster, local, "dc1", lambda: bool(cluster.asked))
+    central = CentralDefaults(cluster, local, RegistrationStore(None), "dc1", lambda: bool(cluster.asked))
     local.put_service(proxy())
     await until_async(lambda: not local.is_held(ScopedID("p")))
     assert [(args.namespace, args.min_query_index) for args in cluster.asked[:2]] == [("", 0), ("default", 0)]

@@ -1,5 +1,7 @@
 """The forms, defaults and tokens of service definitions."""
 
+import signal
+
 import pytest
 
 from tests.system.drop_in.lab import acl_settings
@@ -85,3 +87,33 @@ def test_forms_of_expose_in_a_file(agent, expose):
 def test_a_name_that_is_unfit_for_dns_gets_a_warning(agent):
     agent.put("agent/service/register", {"Name": "with.dot"})
     agent.until(lambda: any("DNS" in line and "with.dot" in line for line in agent.log.read_text().splitlines()), 10)
+
+
+@pytest.mark.parametrize("step", ["reload", "restart"])
+def test_a_check_from_the_api_follows_the_tags_of_its_service(agent, step):
+    service = {"name": step, "token": token_for(agent, step)}
+    agent.reload(services=[service | {"tags": ["old"]}])
+    agent.put("agent/check/register", {"Name": step, "ServiceID": step, "TTL": "1h"})
+    agent.until(lambda: agent.get(f"health/checks/{step}"))
+    getattr(agent, step)(services=[service | {"tags": ["new"]}])
+    assert agent.get("agent/checks")[step]["ServiceTags"] == ["new"]
+    agent.until(lambda: agent.get(f"health/checks/{step}")[0]["ServiceTags"] == ["new"], 20)
+
+
+def test_tagged_addresses_have_their_family(agent):
+    wrong = {"Name": "family", "TaggedAddresses": {"lan_ipv4": {"Address": "::1"}}}
+    assert agent.send("PUT", "agent/service/register", wrong).status == 500
+    agent.put("agent/service/register", {"Name": "family", "Address": "::ffff:192.0.2.1"})
+    assert sorted(agent.get("agent/service/family")["TaggedAddresses"]) == ["lan_ipv4", "wan_ipv4"]
+
+
+def test_central_defaults_survive_a_restart_without_servers(lab):
+    server, config = lab.start_server(), {"envoy_prometheus_bind_addr": "127.0.0.1:9102"}
+    server.write_entry("proxy-defaults", "global", Config=config)
+    client = lab.start_client(server)
+    client.put("agent/service/register", {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}})
+    client.until(lambda: client.get("agent/service/web-sidecar-proxy")["Proxy"].get("Config"))
+    for agent in (server, client):
+        agent.stop(signal.SIGKILL)
+    client.start()
+    assert client.until(lambda: client.get("agent/service/web-sidecar-proxy"))["Proxy"]["Config"] == config

@@ -12,6 +12,7 @@ from agent.config.definitions.services import (
     ExpandedService,
     expand,
     validate_address,
+    validate_families,
     validate_statuses,
 )
 from agent.http.api.agent.lookups import (
@@ -163,6 +164,7 @@ def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[Expanded
     try:
         if definition.name:  # A missing name is reported first.
             validate_address(definition.address)
+            validate_families(definition.tagged_addresses or {})
         parts = expand(definition, config.node_name, config.enable_script_checks, registrations.allocate_sidecar_port)
         validate_statuses(check for part in parts for _, check in part.checks)
     except DefinitionError as error:
