@@ -26,6 +26,8 @@ log = logging.getLogger("lictor.agent")
 
 POLL_INTERVAL = 1.0
 """Seconds between two checks of the files; a change applies once they have been stable for this long."""
+MAX_UNSTABLE_POLLS = 3
+"""After so many checks, it applies even if they keep changing."""
 
 FilesSignature = frozenset[tuple[str, int, int, int]]
 
@@ -127,11 +129,13 @@ async def reload_on_change(
     `initial` is their signature at the last load.
     """
     applied = last = initial
+    unapplied_polls = 0
     while True:
         await asyncio.sleep(POLL_INTERVAL)
         now = await asyncio.to_thread(lambda: compute_signature(paths()))
-        if now == last and now != applied:
-            applied = now
+        unapplied_polls = 0 if now == applied else unapplied_polls + 1
+        if now != applied and (now == last or unapplied_polls >= MAX_UNSTABLE_POLLS):
+            applied, unapplied_polls = now, 0
             log.info("a configuration file has changed")
             await on_change()
         last = now

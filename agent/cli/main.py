@@ -12,8 +12,9 @@ from model.go.errors import go_text
 def main() -> int:
     """Run the command in the process's arguments; returns the exit code."""
     _restart_in_utf8_mode()
+    early_signals.hold(signal.SIGUSR1, signal.SIGUSR2)  # They do not end a Go program.
     if sys.argv[1:2] == ["agent"]:  # Configuration management reloads right after a restart.
-        early_signals.hold(signal.SIGHUP, signal.SIGUSR1)
+        early_signals.hold(signal.SIGHUP)
     restore_locale_variable()
     # Python would turn an interrupt during its imports into a traceback.
     interrupt = signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -326,7 +326,8 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "enable_script_checks": (
         False,
-        "Allows script checks, including those registered through the API. A start without it removes the latter.",
+        "Allows script checks, including those registered through the API. After a reload without it the latter are "
+        "critical; a start removes them, so that their services may count as healthy.",
     ),
     "enable_syslog": (False, "Also logs to syslog (`/dev/log`)."),
     "encrypt": (None, "Key for [gossip encryption](members.md#gossip-keys)."),
@@ -352,7 +353,10 @@ KEYS: dict[str, tuple[object, str]] = {
         "Prefixes of API paths that are refused with 403, [with their equivalents](tls.md#blocked-endpoints).",
     ),
     "http_config.max_header_bytes": (Varies("1 MiB"), "Maximum size of a request's line and headers."),
-    "http_config.response_headers": ({}, "Headers to add to every response."),
+    "http_config.response_headers": (
+        {},
+        "Headers to add to every response. They replace those of the UI, such as its `Content-Security-Policy`.",
+    ),
     "http_config.use_cache": (True, "If false, `?cached` is ignored."),
     "leave_on_terminate": (Varies("true on clients"), "Leaves the cluster on SIGTERM."),
     "license_path": _ENTERPRISE,

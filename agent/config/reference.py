@@ -89,6 +89,26 @@ Keys with *yes* in the column *Reload* change immediately, others at the next st
 If anything is invalid, nothing changes.
 Neither a reload nor a restart renews an unchanged TTL check; its `status` is only the initial one.
 
+## Checks
+
+A check has one of the fields `http`, `tcp`, `udp`, `grpc`, `h2ping`, `os_service` and `args` (a script; with \
+`docker_container_id`, in a container), and an `interval` of at least a second.
+Or it has a `ttl`, within which its service must report, or it mirrors an `alias_service` or `alias_node`.
+
+| Field | Meaning |
+|---|---|
+| `id`, `name`, `notes`, `service_id` | What the check is called, and its service; without one it is the node's. |
+| `status` | The status until the first result; `critical` by default. |
+| `timeout` | The time for one run: 10 seconds by default, 30 for a script. |
+| `success_before_passing`, `failures_before_warning`, `failures_before_critical` | The number of equal results in \
+a row at which the status changes. A new check's first result counts at once, as does a script's timeout. |
+| `deregister_critical_service_after` | Removes the service after this time in that status; at least a minute. |
+| `method`, `header`, `body`, `disable_redirects` | The request of an `http` check. 2xx passes, and 429 warns. |
+| `tcp_use_tls`, `grpc_use_tls`, `h2ping_use_tls`, `tls_server_name`, `tls_skip_verify` | TLS for the connection. |
+| `token` | The token that registers the check, and with which an alias reads another node. |
+
+A script passes with the exit code 0, and warns with 1.
+
 ## Joining through cloud APIs
 
 `retry_join = ["provider=aws tag_key=consul tag_value=server"]` queries a cloud provider for the machines to join, at \

@@ -115,8 +115,7 @@ def parse_with_group(labels: list[str], parse_rest: Callable[[list[str]], Parsed
 def make_descendant(labels: list[str], own_datacenter: str) -> list[str]:
     """Return the labels of a service's name below the end of a name, such as `service.dc1` or `peer`."""
     first = labels[0].lower()
-    is_protocol = first.startswith("_") and not any(label.lower() in KINDS for label in labels)  # As in `_tcp.dc1`.
-    if first in KINDS or is_protocol:
+    if first in KINDS or first.startswith("_"):
         return ["_any", *labels]
     if first in (*_QUALIFIERS, _GROUP):
         return ["any", "service", own_datacenter if first == "dc" else DEFAULT_NAMESPACE, *labels]

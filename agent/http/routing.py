@@ -323,9 +323,9 @@ class ApiRequest:
         seconds: dict[str, int] = {}
         must_revalidate = False
         for directive in self.headers.get("Cache-Control", "").lower().split(","):
-            key, _, value = directive.strip().partition("=")
-            if key in ("max-age", "stale-if-error"):
-                if not re.fullmatch(r"[+-]?[0-9]{1,9}", value):
+            key, equals, value = directive.strip().partition("=")
+            if equals and key in ("max-age", "stale-if-error"):
+                if not re.fullmatch(r"[+-]?[0-9]{1,19}", value):
                     raise HttpError(400, "Invalid Cache-Control header.")
                 seconds[key] = int(value)
             must_revalidate = must_revalidate or key == "must-revalidate"

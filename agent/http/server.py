@@ -345,7 +345,9 @@ class HttpServer:
                 directory = config.ui_settings.folder
                 etag = request.headers.get("If-None-Match", "")
                 page = serve_file(path[len(base) :], base, etag, directory, config.datacenter, self.has_namespaces)
-                return ApiResponse(page.body, page.status, page.content_type, page.headers)
+                configured = {name.lower() for name in self._headers}
+                headers = {name: value for name, value in page.headers.items() if name.lower() not in configured}
+                return ApiResponse(page.body, page.status, page.content_type, headers)
         if path == "/":
             return ApiResponse(b"Consul Agent", 200, TEXT)
         if not config.ui and (path == base[:-1] or (base != "/" and path.startswith(base))):

@@ -134,6 +134,8 @@ class Dump:
 
 def check_certificates(certificates: Any, now: datetime) -> CheckResult:
     """Check that all certificates in `/certs` are valid now."""
+    if not _get_list(certificates, "certificates"):
+        return CheckResult(False, "No certificates found", ("See the agent's log",))
     for pair in _get_list(certificates, "certificates"):
         for kind, words in (("ca_cert", "CA certificate"), ("cert_chain", "Certificate")):
             for certificate in _get_list(pair, kind):

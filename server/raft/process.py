@@ -180,7 +180,7 @@ async def serve(connection: socket.socket, connections_socket: socket.socket) ->
 
 def main() -> None:
     """Run the process that `server.raft.engine_host.SubprocessEngine` starts."""
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)  # They are for the server, which ends this process in time.
     gc.set_threshold(50_000, 20, 100)
     connection, connections_socket = (socket.socket(fileno=int(word)) for word in sys.argv[1:3])

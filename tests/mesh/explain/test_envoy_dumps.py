@@ -113,4 +113,8 @@ def test_error_counters_are_reported_with_reasons() -> None:
 @pytest.mark.parametrize("nonsense", [None, [], {"configs": 1}, {"configs": [None, {"@type": 5}]}])
 def test_malformed_admin_output_never_raises(nonsense: Any) -> None:
     assert list(Dump(nonsense, nonsense).upstreams()) == []
-    assert check_certificates(nonsense, NOW).well
+    assert check_certificates(nonsense, NOW).text in ("No certificates found", "Certificates are valid")
+
+
+def test_an_envoy_without_certificates_is_reported() -> None:
+    assert not check_certificates({"certificates": []}, NOW).well

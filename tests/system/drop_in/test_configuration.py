@@ -107,8 +107,15 @@ def test_a_reload_allows_and_forbids_script_checks(server):
         server.reload(enable_script_checks=is_enabled)
         response = server.send("PUT", "agent/check/register", {"Name": "a", "Args": ["true"], "Interval": "1h"})
         assert (response.status == 200) == is_enabled
-    server.reload()  # Consul removes the check only now.
-    assert "a" not in server.get("agent/checks")
+
+
+def test_a_forbidden_script_check_is_critical_until_it_is_allowed_again(lictor_only, server):
+    server.reload(enable_script_checks=True)
+    server.put("agent/check/register", {"Name": "b", "Args": ["true"], "Interval": "1s", "Status": "passing"})
+    server.reload(enable_script_checks=False)
+    server.until(lambda: server.get("agent/checks")["b"]["Status"] == "critical")
+    server.reload(enable_script_checks=True)
+    server.until(lambda: server.get("agent/checks")["b"]["Status"] == "passing")
 
 
 def test_a_reload_allows_and_forbids_remote_commands(server):
@@ -182,3 +189,15 @@ def test_connections_to_servers_come_from_the_bound_address(lab):
         server = lab.start_server(bind_addr="10.9.0.1")
         lab.launch(bind_addr="10.9.0.2", retry_join=[f"10.9.0.1:{server.ports['serf_lan']}"]).ready()
         assert "10.9.0.2:" in subprocess.check_output(["ss", "-tn", "dst", f":{server.ports['server']}"], text=True)
+
+
+def test_files_that_keep_changing_are_reloaded(lab):
+    server = lab.start_server(auto_reload_config=True)
+
+    def change_and_look():
+        draft = server.config.with_suffix(".new")
+        draft.write_text(json.dumps(server.settings | {"node_meta": {"changed": "yes"}}))
+        draft.replace(server.config)
+        return server.get("agent/self")["Meta"].get("changed")
+
+    server.until(change_and_look, 30)

@@ -113,3 +113,15 @@ def test_a_killed_watchdog_is_reported(lictor_only, server):
         finally:
             holder.terminate()
         assert holder.wait(60) == 0
+
+
+def test_a_command_inherits_open_files(server):
+    command, environment = server.command("lock", "inherited", "cat <&7")
+    script = ["sh", "-c", 'echo passed | "$@" 7<&0', "sh", *command]
+    assert subprocess.check_output(script, env=environment, timeout=60) == b"passed\n"
+
+
+def test_user_signals_end_nothing(server):
+    script = f"kill -USR1 $PPID; kill -USR2 $PPID {server.process.pid}; sleep 0.2; echo done"
+    result = server.cli("lock", "signals", script)
+    assert (result.returncode, result.stdout) == (0, "done\n")

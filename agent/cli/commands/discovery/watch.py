@@ -83,7 +83,7 @@ def _run_handler(command: list[str], index: int, data: bytes) -> int:
     tree = ProcessTree()
     environment = extend_environment({"CONSUL_INDEX": str(index), tree.variable: "true"})
     group = None if has_terminal() else 0  # In another group, it could not prompt, and would miss a hangup.
-    process = subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, process_group=group)
+    process = subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, process_group=group, close_fds=False)
     try:
         if group is not None:
             tree.group = process.pid

@@ -172,6 +172,7 @@ class _LockedCommand:
             child = await asyncio.create_subprocess_exec(
                 *build_command(self._words, flags["shell"]),
                 stdin=None if flags["pass-stdin"] else DEVNULL,
+                close_fds=False,  # Those of the caller, as for `<(…)`. Our own are not inheritable.
                 env=extend_environment({"CONSUL_LOCK_HELD": "true", tree.variable: "true"}),
                 # The terminal would stop a command that prompts from another process group, as ssh and sudo may.
                 process_group=None if has_terminal() else tree.group,

@@ -30,6 +30,7 @@ class Case(NamedTuple):
 
 PUBLIC_ROOTS = Open("the certificates of the authority are public; whoever verifies a service needs them")
 DISCOVERY = Open("says which datacenters, or which servers, there are; Consul asks no right for it either")
+VERSION = Open("is the same for every agent; Consul asks no right for it either")
 JUDGES = Open("judges the text that it is given, and knows of nothing else")
 FOLLOWED = Open("each read is judged by itself: test_following.py")
 NO_PARTITIONS = Open("refused for all callers")
@@ -140,7 +141,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
         Case("veiled-local?format=text", REFUSED),
     ],
     ("GET", "/v1/agent/self"): [Case("", REFUSED)],
-    ("GET", "/v1/agent/version"): [Case("", REFUSED)],
+    ("GET", "/v1/agent/version"): [Case("", VERSION, unknown=VERSION)],
     ("GET", "/v1/agent/host"): [Case("", REFUSED)],
     ("GET", "/v1/agent/members"): [Case("", NOTHING), Case("?wan=1", MISSING)],
     ("PUT", "/v1/agent/join/"): [Case("127.0.0.1", REFUSED), Case("127.0.0.1?wan=1", REFUSED)],
