@@ -106,7 +106,7 @@ def _parse_object(raw: bytes) -> dict[str, Any]:
 
 
 class RemoteExec:
-    """Runs jobs on this node, if that is `allowed`. `call` sends an RPC to the cluster."""
+    """Runs jobs on this node. `call` sends an RPC to the cluster."""
 
     def __init__(self, call: Callable[[str, Wire], Awaitable[Any]], node: str, datacenter: str) -> None:
         self._call = call
@@ -116,15 +116,17 @@ class RemoteExec:
 
     async def handle(self, payload: bytes, namespace: str = "") -> None:
         """Run the job of an event, whose namespace is given as calls name it; errors are logged."""
-        if self._running >= MAX_JOBS:
-            log.warning("refused a remote command, too many are running: limit=%d", MAX_JOBS)
-            return
+        has_room = self._running < MAX_JOBS
         self._running += 1
         try:
             announcement = parse_announcement(payload)._replace(namespace=namespace)
             job = await self._fetch_job(announcement)
             if await self._write_result(announcement, "ack", b""):
-                code = await self._run_job(announcement, job)
+                if has_room:
+                    code = await self._run_job(announcement, job)
+                else:
+                    log.warning("refused a remote command, too many are running: limit=%d", MAX_JOBS)
+                    code = CANNOT_START
                 await self._write_result(announcement, "exit", str(code).encode())
         except (RpcError, OSError, ValueError) as error:
             log.warning("a remote command failed: error=%s", error)
@@ -169,7 +171,8 @@ class RemoteExec:
                     file.write(job.script)
                     file.flush()
                     words = [*_find_interpreter(job.script), file.name]
-                program = await stack.enter_async_context(run_program(words))
+                # The command may be the one that restarts this agent.
+                program = await stack.enter_async_context(run_program(words, may_outlive=True))
             except (OSError, ValueError) as error:
                 log.warning("cannot start a remote command: error=%s", error)
                 return CANNOT_START

@@ -46,11 +46,14 @@ class Program:
 
 @contextlib.asynccontextmanager
 async def run_program(
-    args: Sequence[str], stdin: bytes | None = None, variables: Mapping[str, str] | None = None
+    args: Sequence[str],
+    stdin: bytes | None = None,
+    variables: Mapping[str, str] | None = None,
+    may_outlive: bool = False,
 ) -> AsyncIterator[Program]:
     """Start a program; `variables` are added to the environment. Raises OSError, or ValueError for a NUL.
 
-    Unless `wait` has returned within the block, the process group is killed at its end.
+    Unless `wait` has returned within the block, or the program `may_outlive` it, its group is killed at its end.
     """
     loop = asyncio.get_running_loop()
     process = _start(args, stdin is not None, {**os.environ, **variables} if variables else None)
@@ -65,7 +68,7 @@ async def run_program(
             stack.callback(transport.close)
             yield program
         finally:
-            if program.exit_code is None:
+            if program.exit_code is None and not may_outlive:
                 program.signal_group(signal.SIGKILL)
                 await asyncio.shield(program.wait())
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
+from agent.config.definitions.checks import is_alias
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH, WARNING
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
@@ -23,6 +24,7 @@ class Local(Protocol):
     """This agent's services and checks."""
 
     services: dict[ScopedID, NodeService]
+    definitions: dict[ScopedID, CheckType]
 
     def checks_of(self, service_id: ScopedID) -> list[HealthCheck]:
         """Return the checks of a service (`THE_NODE` for the node's own)."""
@@ -43,12 +45,10 @@ class AliasContext(NamedTuple):
     caller: Caller
 
 
-def worst_result(check_id: ScopedID, others: list[HealthCheck]) -> Result:
+def worst_result(others: list[HealthCheck]) -> Result:
     """Return the worst result of the aliased checks."""
     worst, output, has_others = PASSING, "No checks found.", False
     for other in others:
-        if check_key(other) == check_id:
-            continue
         if other.status == CRITICAL:
             return CRITICAL, f'Aliased check "{other.name}" failing: {other.output}'
         if other.status == WARNING:
@@ -67,17 +67,24 @@ def is_local(check: CheckType, context: AliasContext) -> bool:
     return not check.alias_node or check.alias_node.lower() in (name.lower() for name in context.nodes)
 
 
-def evaluate_local(check_id: ScopedID, check: CheckType, local: Local) -> Result:
+def evaluate_local(check_id: ScopedID, check: CheckType, context: AliasContext) -> Result:
     """Return the status of an alias that refers to this agent."""
+    local = context.local
     aliased = _aliased_key(check_id, check)
     if check.alias_service and aliased not in local.services:
         return service_not_found(check)
     checks = list(local.checks_of(aliased))
     if check.alias_service:
-        checks += _node_checks(local.checks_of(THE_NODE))
+        # Without the node's aliases of local services: two of them would keep each other critical forever.
+        checks += [other for other in local.checks_of(THE_NODE) if not _is_local_alias(other, context)]
     if check.alias_node:
         checks.append(_OWN_SERF_CHECK)
-    return worst_result(check_id, checks)
+    return worst_result([other for other in checks if check_key(other) != check_id])
+
+
+def _is_local_alias(check: HealthCheck, context: AliasContext) -> bool:
+    definition = context.local.definitions.get(check_key(check))
+    return definition is not None and is_alias(definition) and is_local(definition, context)
 
 
 def _aliased_key(check_id: ScopedID, check: CheckType) -> ScopedID:
@@ -86,7 +93,7 @@ def _aliased_key(check_id: ScopedID, check: CheckType) -> ScopedID:
 
 
 def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
-    """Return the node's checks that also apply to each of its services.
+    """Return another node's checks that also apply to each of its services.
 
     Other aliases are excluded: two of them would keep each other critical forever.
     """
@@ -158,4 +165,4 @@ def _evaluate_remote(
         if all(service_key(item) != aliased for item in services.services or ()):
             return _RemoteResult(service_not_found(check))
         matches += _node_checks(checks)
-    return _RemoteResult(worst_result(check_id, matches), is_found=True)
+    return _RemoteResult(worst_result(matches), is_found=True)

@@ -1,10 +1,9 @@
 """HTTP checks: 2xx passes, 429 warns, everything else fails."""
 
 import asyncio
-import re
 
 from agent.checks.probe import OutputTail, ProbeContext, Result, probe_timeout
-from agent.config.urls import redact_password
+from agent.config.urls import fill_empty_host, redact_password
 from http_client.client import Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
@@ -15,8 +14,6 @@ USER_AGENT = "Consul Health Check"
 MAX_BODY = 4 << 20
 """Maximum bytes read from a response; the last of them become the check's output."""
 MAX_REDIRECTS = 10
-_EMPTY_HOST = re.compile(r"^\w+://(?=:\d+(?:[/?]|$))")
-"""As in `http://:8080/`, which means this host."""
 
 
 async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
@@ -24,9 +21,7 @@ async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
     redacted = redact_password(check.http)
     method = check.method or "GET"
     failure_prefix = f'{method.capitalize()} "{redacted}": '
-    request = Request(
-        method, _EMPTY_HOST.sub(r"\g<0>127.0.0.1", check.http), _compose_headers(check), check.body.encode()
-    )
+    request = Request(method, fill_empty_host(check.http), _compose_headers(check), check.body.encode())
     redirects = 0 if check.disable_redirects else MAX_REDIRECTS
     try:
         tls = None

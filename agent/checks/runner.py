@@ -180,7 +180,7 @@ class CheckRunner:
         local = self._alias_context.local
         while True:
             await checkpoint()  # A host may have hundreds of aliases, and one change wakes all.
-            self._on_result(check_id, *alias.evaluate_local(check_id, check, local))
+            self._on_result(check_id, *alias.evaluate_local(check_id, check, self._alias_context))
             await local.wait_for_change(ALIAS_REFRESH_INTERVAL)
             await asyncio.sleep(alias.DEBOUNCE)
 

@@ -23,7 +23,7 @@ import msgspec
 from agent.config.settings import RateLimit
 from eventloop.change_counter import ChangeCounter
 from model.codec.wire import Wire
-from model.errors import AccessDenied, NamespacesDisabled, RpcError
+from model.errors import AccessDenied, NamespacesDisabled, QueryNotFound, RpcError
 from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.store.clock_cache import Admission
@@ -190,23 +190,24 @@ class Cache:
         async with self._locks.setdefault(key, asyncio.Lock()):
             entry = self._find_entry(key, KEEP_PLAIN)
             limit = 0.0 if control.must_revalidate else control.max_age
-            if self._acl_ttl is not None:
-                limit = self._acl_ttl if limit is None else min(limit, self._acl_ttl)
             if entry is not None:
                 age = self._clock() - entry.heard
-                if limit is None or age < limit:
+                if all(bound is None or age < bound for bound in (limit, self._acl_ttl)):
                     return CacheResult(entry.reply, True, age)
             try:
                 reply = await self._caller.call(method, bare_args)
                 _FETCH_SUCCESS.add()
             except (RpcError, OSError) as error:
                 _FETCH_ERROR.add()
-                if isinstance(error, AccessDenied):
+                if isinstance(error, (*_REFUSALS, QueryNotFound)):
                     self._drop(key)
                     raise
-                if entry is None or limit is None or self._clock() - entry.heard > limit + control.stale_if_error:
+                if entry is None:
                     raise
-                return CacheResult(entry.reply, True, self._clock() - entry.heard)
+                age = self._clock() - entry.heard
+                if limit is not None and age > limit + control.stale_if_error:
+                    raise
+                return CacheResult(entry.reply, True, age)
             if entry is None:
                 entry = self._add(key)
             entry.update(reply, self._clock())

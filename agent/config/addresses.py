@@ -62,7 +62,7 @@ def parse_addresses(key: str, text: str, default: list[str]) -> list[str]:
     """Parse addresses and `unix://` paths, separated by spaces, without duplicates. Raises ConfigError."""
     words = render_template(key, text).split()
     if not words:
-        if text.strip():
+        if text.strip() and key == "client_addr":  # The others fall back to that.
             raise ConfigError(f"{key}: no addresses found: {text!r} gives none")
         return default
     return list(dict.fromkeys(word if word.startswith("unix://") else parse_address(key, word) for word in words))
@@ -110,12 +110,12 @@ def resolve_recursor(text: str) -> str:
         port = port.removeprefix(":") or "53"
     elif text.count(":") == 1:
         host, _, port = text.partition(":")
-    if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+    if not (text and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise ConfigError(f"recursors: {text!r} has no valid port", exit_code=2)
     if is_ip_address(host):
         return host if text.endswith("]") else text
     try:
-        results = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
+        results = socket.getaddrinfo(host or "127.0.0.1", None, type=socket.SOCK_DGRAM)
     except (OSError, ValueError):
         raise ConfigError(f"recursors: {text!r} is neither an IP address nor a known host", exit_code=2) from None
     *_, address = min(results, key=lambda result: result[0] != socket.AF_INET)

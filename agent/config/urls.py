@@ -1,5 +1,7 @@
 """Removes credentials from URLs for logs and responses."""
 
+import re
+
 
 def strip_credentials(url: str) -> str:
     """Return a URL without user name and password."""
@@ -14,3 +16,8 @@ def redact_password(url: str) -> str:
     if not at or ":" not in before:
         return url
     return url.replace(f"{before}@{host}", f"{before.partition(':')[0]}:xxxxx@{host}", 1)
+
+
+def fill_empty_host(url: str) -> str:
+    """Return a URL such as `http://:8080/`, which means this host, with the loopback address."""
+    return re.sub(r"^\w+://(?=:\d+(?:[/?]|$))", r"\g<0>127.0.0.1", url)

@@ -4,7 +4,7 @@ import re
 import ssl
 from typing import Any
 
-from agent.config.addresses import ANY, is_ip_address, parse_optional_address
+from agent.config.addresses import ANY, is_ip_address, parse_addresses, parse_optional_address
 from agent.config.deprecations import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
@@ -165,6 +165,9 @@ def _find_empty_addresses(merged: dict[str, Any], config: Config) -> list[str]:
         text = str(merged.get(key) or "")
         if text and not parse_optional_address(key, text):
             messages.append(f"{key}: {text!r} yields no address; advertising {replacement}")
+    for name, text in (merged.get("addresses") or {}).items():
+        if text and not parse_addresses(f"addresses.{name}", text, []):
+            messages.append(f"addresses.{name}: {text!r} yields no address; using client_addr")
     return messages
 
 

@@ -339,8 +339,9 @@ class Resolver:
         args = NodeSpecificRequest(
             node=parsed.name.lower(), datacenter=parsed.datacenter, allow_stale=dns.allow_stale, peer_name=parsed.peer
         )
-        self._note_read(ask, parsed, "Catalog.NodeServices", args, valid_ttl(dns.node_ttl), None)
-        rpc_reply = value_of(await self._read("Catalog.NodeServices", args), self.config)
+        self._note_read(ask, parsed, "Catalog.NodeServices", args, valid_ttl(dns.node_ttl), self._cache)
+        read = self._read if self._cache is None else self._read_cache
+        rpc_reply = value_of(await read("Catalog.NodeServices", args), self.config)
         if rpc_reply.node_services is None or rpc_reply.node_services.node is None:
             self._add_negative_answer(reply, ask.zone)
             return
@@ -399,17 +400,19 @@ class Resolver:
                 raise
         return await self._call(method, msgspec.structs.replace(args, allow_stale=False))
 
-    async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> CachedReply:
+    async def _read_cache(self, method: str, args: Query) -> CachedReply:
         """Read through the agent's cache. Raises RpcError if it has no reply and cannot fetch one."""
         assert self._cache is not None
         config, args = self.config, msgspec.structs.replace(args, token=self._token)
         try:
-            if isinstance(args, ServiceSpecificRequest):
+            if not isinstance(args, PreparedQueryExecuteRequest):
                 result = await self._cache.fresh(method, args, config.default_query_time, config.max_query_time)
             else:
                 result = await self._cache.plain(method, args, CacheControl(config.dns.cache_max_age or None))
-        except NoPathToDatacenter as error:  # Through the cache, this is SERVFAIL like any other failure.
-            raise RpcError(error.text) from None
+        except NoPathToDatacenter as error:
+            if isinstance(args, ServiceSpecificRequest) and not args.ingress:
+                raise RpcError(error.text) from None  # SERVFAIL, as from Consul's streams.
+            raise
         reply = result.followed or FollowedReply(result.reply)
         self._sources.add(reply)
         return reply
@@ -579,7 +582,7 @@ class Resolver:
             return None
         response = await recursors.forward_query(packet, self.config, udp)
         if response is None:
-            reply.rcode = wire.SERVFAIL
+            reply.rcode, reply.edns = wire.SERVFAIL, True
         return response
 
 

@@ -178,7 +178,8 @@ def _parse_kind(kind: str, labels: list[str], datacenter: str) -> ParsedName:
         tag, fallback_tag = ".".join(labels[:-3]), ".".join(labels[:-1])
         return ParsedName("service", labels[-1], tag, datacenter, port=preceding[0], fallback_tag=fallback_tag)
     if len(labels) == 3 and preceding[0].startswith("_") and preceding[1] == "_tcp":  # As in RFC 2782.
-        return ParsedName("service", labels[-1], "", datacenter, port=preceding[0][1:])
+        fallback_tag = ".".join(labels[:-1])
+        return ParsedName("service", labels[-1], "", datacenter, port=preceding[0][1:], fallback_tag=fallback_tag)
     return ParsedName("service", labels[-1], ".".join(labels[:-1]), datacenter)
 
 

@@ -154,7 +154,9 @@ class Registrations:
             self._store.discard("services", service_id)
         for stored, definition, token in self._store.load_checks():
             owner = self.local.services.get(owner_key(stored))
-            check = stored if owner is None else with_owner(stored, owner)
+            check = msgspec.structs.replace(stored, node=self._config.node_name)  # The node may have been renamed.
+            if owner is not None:
+                check = with_owner(check, owner)
             is_orphan = check.service_id and owner is None
             if is_orphan or check_key(check) in from_files.checks:
                 self._store.discard("checks", check_key(check))

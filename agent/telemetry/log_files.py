@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import logging.handlers
 import os
@@ -142,7 +143,14 @@ class _SyslogOutput:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 
     def write(self, data: bytes) -> None:
-        self._socket.sendto(data, self._path)
+        try:
+            self._socket.sendto(data, self._path)
+        except OSError as error:
+            if error.errno != errno.EPROTOTYPE:
+                raise
+            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as stream:  # As syslog-ng may listen.
+                stream.connect(self._path)
+                stream.sendall(data.removesuffix(b"\0") + b"\n")
 
     def close(self) -> None:
         self._socket.close()

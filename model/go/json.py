@@ -205,15 +205,15 @@ def parse_json(raw: bytes, allow_trailing: bool = True) -> Any:
     charge(len(raw) / 64)
     try:
         value = msgspec.json.decode(raw)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:  # Invalid UTF-8 is the latter before msgspec 0.23.
+        if "utf-8" in str(error).lower() and (repaired := raw.decode("utf-8", "replace").encode()) != raw:
+            return parse_json(repaired, allow_trailing)
         first = (_extract_first_value(raw, str(error)) if allow_trailing else None) or _replace_lone_surrogates(raw)
         if first is None:
             raise JsonError(_explain_syntax_error(raw, str(error))) from None
         return parse_json(first, allow_trailing)
     except RecursionError:
         raise JsonError("exceeded max depth") from None
-    except UnicodeDecodeError:
-        return parse_json(raw.decode("utf-8", "replace").encode(), allow_trailing)
     may_be_deep = value.__class__ in CONTAINERS and raw.count(b"{") + raw.count(b"[") > MAX_DEPTH
     if may_be_deep and is_nested_deeper(value, MAX_DEPTH):
         raise JsonError("exceeded max depth")

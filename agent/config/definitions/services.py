@@ -285,7 +285,7 @@ def _create_sidecar(
     free_port: Callable[[ScopedID], int],
 ) -> ExpandedService:
     sidecar_id = f"{service.id}-sidecar-proxy"
-    port = sidecar.port or free_port(ScopedID(sidecar_id, service.namespace))
+    port = sidecar.port if sidecar.port > 0 else free_port(ScopedID(sidecar_id, service.namespace))
     configured_proxy = _with_local_target(sidecar.proxy or ConnectProxyConfig(), service)
     proxy = msgspec.structs.replace(
         configured_proxy,

@@ -4,7 +4,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
-from agent.config.urls import strip_credentials
+from agent.config.urls import fill_empty_host, strip_credentials
 from model.errors import InvalidNamespace
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.namespaces import check_name, partition_problem
@@ -134,6 +134,7 @@ def _parse_http_handler(config: Any) -> HttpHandler:
     url = config.get("path")
     if not isinstance(url, str) or not url:
         raise InvalidWatch("Requires 'path' to be set in http_handler_config")
+    url = fill_empty_host(url)
     try:
         parts = urlsplit(url)
         is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and (parts.port is None or parts.port > 0)

@@ -13,6 +13,8 @@ CATALOG_CALLS = {
     "/v1/catalog/node/": "catalog_node_services",
     "/v1/catalog/node-services/": "catalog_node_service_list",
     "/v1/catalog/gateway-services/": "catalog_gateway_services",
+    "/v1/internal/service-virtual-ip": "service_virtual_ips",
+    "/v1/operator/usage": "operator_usage",
 }
 """Routes whose requests, successes and refusals are counted by name."""
 

@@ -32,6 +32,7 @@ class HereAndThere(Caller):
     def __init__(self) -> None:
         self.services: dict[ScopedID, NodeService] = {}
         self.checks: list[HealthCheck] = []
+        self.definitions = {}
         self.changed = asyncio.Event()
         self.remote: IndexedHealthChecks | RpcError = IndexedHealthChecks(index=5)
         self.remote_changed = asyncio.Event()
@@ -173,7 +174,8 @@ async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", 'Aliased check "Node Maintenance Mode" failing: reboot')
     # Aliases of different services, which are checks of the node themselves, must not hold each other down.
-    around.checks = [around.checks[1], HealthCheck(check_id="b", type="alias", status="critical")]
+    around.definitions[ScopedID("b")] = CheckType(alias_service="db")
+    around.checks = [around.checks[1], HealthCheck(check_id="b", status="critical")]
     around.changed.set()
     await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "All checks passing.")
@@ -240,9 +242,9 @@ def test_the_worst_check_decides() -> None:
         HealthCheck(check_id=str(number), name=str(number), status=status, output="o")
         for number, status in enumerate(("passing", "warning", "critical", "passing"))
     ]
-    assert worst_result(ScopedID(""), rows[:1]) == ("passing", "All checks passing.")
-    assert worst_result(ScopedID(""), rows[:2]) == ("warning", 'Aliased check "1" failing: o')
-    assert worst_result(ScopedID(""), rows) == ("critical", 'Aliased check "2" failing: o')
+    assert worst_result(rows[:1]) == ("passing", "All checks passing.")
+    assert worst_result(rows[:2]) == ("warning", 'Aliased check "1" failing: o')
+    assert worst_result(rows) == ("critical", 'Aliased check "2" failing: o')
 
 
 @pytest.mark.parametrize(

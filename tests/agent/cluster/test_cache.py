@@ -139,3 +139,12 @@ async def test_errors_are_not_cached(cache: Cache, servers: Servers) -> None:
     assert len(cache) == 0
     servers.down = False
     assert not (await cache.fresh("Q", Query(), 300, 600)).hit
+
+
+async def test_the_ttl_of_permissions_does_not_end_an_entry_in_an_outage(servers: Servers) -> None:
+    cache = Cache(servers, lambda: servers.now, acl_ttl=30)
+    await cache.plain("Q", Query(), CacheControl())
+    servers.down = True
+    servers.now += 40
+    assert (await cache.plain("Q", Query(), CacheControl())).age == 40
+    assert len(servers.calls) == 2

@@ -131,3 +131,15 @@ def test_lines_are_counted_while_syslog_is_down(
         "Cannot write the log, dropping lines: destination=syslog error=connection refused",
         "Log lines were dropped: destination=syslog count=3",
     ]
+
+
+def test_a_syslog_may_listen_at_a_stream_socket(tmp_path, monkeypatch):
+    path = str(tmp_path / "log")
+    with socket.create_server(path, family=socket.AF_UNIX) as daemon:
+        daemon.settimeout(60)
+        monkeypatch.setattr(log_files, "_SYSLOG_PATHS", (path,))
+        handler = SyslogHandler("LOCAL0")
+        _write(handler, "hello")
+        with daemon.accept()[0] as connection:
+            assert connection.recv(1000).endswith(b"]: hello\n")
+        handler.close()

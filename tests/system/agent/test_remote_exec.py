@@ -92,3 +92,10 @@ def test_an_agent_that_does_not_allow_it_runs_nothing(tmp_path: Any) -> None:
         assert (done.returncode, done.stdout) == (0, "0 / 0 node(s) completed / acknowledged\n")
         closed.until(lambda: "ignoring a remote command" in closed.log.read_text())
         assert not (tmp_path / "ran").exists() and tidy(closed)
+
+
+async def test_a_job_beyond_the_limit_fails_visibly(monkeypatch) -> None:
+    monkeypatch.setattr("agent.remote_exec.MAX_JOBS", 0)
+    cluster = Cluster({"Command": "echo ran"})
+    await RemoteExec(cluster.call, "n1", "dc1").handle(b'{"Prefix": "p", "Session": "s"}')
+    assert cluster.kept == {"p/s/n1/ack": b"", "p/s/n1/exit": b"255"}

@@ -1,5 +1,6 @@
 """The counts, defaults and outputs of health checks."""
 
+import signal
 import socket
 import time
 import uuid
@@ -127,3 +128,29 @@ def test_an_alias_in_a_file_may_also_use_the_agents_token(lictor_only, agent):
     agent.put("catalog/register", {"Node": "hidden", "Address": "192.0.2.2"})
     agent.reload(checks=[{"name": "of-file", "alias_node": "hidden"}])
     agent.until(lambda: result_of(agent, "of-file")[0] == "passing")
+
+
+def test_an_alias_counts_a_remote_check_with_its_own_id(agent):
+    check = {"CheckID": "service:twin", "Name": "far", "ServiceID": "twin", "Status": "warning"}
+    agent.put(
+        "catalog/register", {"Node": "twin", "Address": "192.0.2.1", "Service": {"Service": "twin"}, "Check": check}
+    )
+    agent.put("agent/service/register", {"Name": "twin", "Check": {"AliasNode": "twin", "AliasService": "twin"}})
+    agent.until(lambda: agent.get("agent/checks")["service:twin"]["Status"] == "warning", 20)
+
+
+def test_stored_checks_follow_a_renamed_node(lab):
+    server = lab.start_server()
+    client = lab.start_client(server)
+    client.put("agent/service/register", {"Name": "web", "Check": {"TTL": "1h"}})
+    client.put("agent/maintenance?enable=true")
+    client.stop(signal.SIGINT)
+    client.restart(node_name="renamed")
+    expected = {"service:web", "_node_maintenance"}
+    server.until(lambda: expected <= {check["CheckID"] for check in server.get("health/node/renamed")}, 30)
+
+
+def test_an_update_may_have_output_that_is_not_utf8(agent):
+    agent.put("agent/check/register", {"Name": "latin", "TTL": "1h"})
+    agent.put("agent/check/update/latin", b'{"Status": "passing", "Output": "caf\xe9"}')
+    assert agent.get("agent/checks")["latin"]["Output"] == "caf\ufffd"

@@ -11,6 +11,7 @@ import pytest
 from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, LabAgent, acl_settings
+from tests.system.drop_in.web_server import serve
 
 ENTRIES = {"bootstrap": [{"kind": "service-defaults", "name": "web", "protocol": "http"}]}
 
@@ -201,3 +202,16 @@ def test_files_that_keep_changing_are_reloaded(lab):
         return server.get("agent/self")["Meta"].get("changed")
 
     server.until(change_and_look, 30)
+
+
+def test_empty_hosts_and_templates_have_defaults(lab):
+    with serve() as handler:
+        settings = {"path": f"http://:{handler.server_port}/"}
+        server = lab.start_server(
+            addresses={"http": '{{ GetInterfaceIP "nosuch0" }}'},
+            recursors=[f":{handler.server_port}"],
+            services=[{"name": "web", "port": 80, "connect": {"sidecar_service": {"port": -1}}}],
+            watches=[{"type": "nodes", "handler_type": "http", "http_handler_config": settings}],
+        )
+        server.until(lambda: handler.requests)
+    assert server.get("agent/service/web-sidecar-proxy")["Port"] > 0

@@ -1,5 +1,6 @@
 """DNS answers for unusual names, addresses and sizes."""
 
+import signal
 import socketserver
 import threading
 
@@ -161,3 +162,19 @@ def test_a_name_with_names_below_it_exists(lictor_only, agent, remote):
         assert (response.header.rcode, response.rr, len(response.auth)) == (RCODE.NOERROR, [], 1), name
     for name in ("dc3", "service.dc3", "example.com", "missing.service", "web.dc1"):
         assert ask(agent, f"{name}.consul").header.rcode == RCODE.NXDOMAIN, name
+
+
+def test_the_cache_covers_nodes_and_knows_missing_datacenters(lab):
+    server = lab.start_server()
+    client = lab.start_client(server, dns_config={"use_cache": True, "allow_stale": False})
+    register(server, "cached", "any")
+    assert answers(client, "cached.node.consul") == ["192.0.2.1"]
+    assert {ask(client, f"any.{kind}.dc9.consul").header.rcode for kind in ("node", "query")} == {RCODE.NXDOMAIN}
+    server.stop(signal.SIGKILL)
+    assert answers(client, "cached.node.consul") == ["192.0.2.1"]
+
+
+def test_a_tag_may_look_like_a_port(agent):
+    service = {"Service": "tagged", "Tags": ["_x._tcp"]}
+    agent.put("catalog/register", {"Node": "tagged", "Address": "192.0.2.1", "Service": service})
+    assert answers(agent, "_x._tcp.tagged.service.consul") == ["192.0.2.1"]

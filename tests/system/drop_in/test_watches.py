@@ -11,6 +11,7 @@ from unittest import mock
 import pytest
 
 from tests.support.process import free_ports
+from tests.support.waiting import until
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
 from tests.system.drop_in.web_server import serve
 
@@ -117,3 +118,14 @@ def test_a_remote_script_is_run_by_its_interpreter(agent):
 )
 def test_a_remote_command_reports_its_end(agent, words, code):
     assert f"finished with exit code {code}\n" in agent.cli("exec", *words).stdout
+
+
+def test_a_remote_command_outlives_its_agent(lab):
+    server = lab.start_server(disable_remote_exec=False)
+    began, stopped, ended = (server.folder / name for name in ("began", "stopped", "ended"))
+    script = f"touch {began}; for i in $(seq 600); do test -e {stopped} && exec touch {ended}; sleep 0.1; done"
+    with server.running("exec", script):
+        server.until(began.exists)
+        server.stop()
+        stopped.touch()
+        until(ended.exists)
