@@ -37,17 +37,20 @@ class SnapshotSource(Protocol):
 
 
 async def run_proxy(
-    source: SnapshotSource, drain: float = DRAIN_TIMEOUT, metrics: tuple[str, int] | None = None
+    source: SnapshotSource,
+    drain: float = DRAIN_TIMEOUT,
+    metrics: tuple[str, int] | None = None,
+    stop: asyncio.Event | None = None,
 ) -> int:
     """Run until SIGTERM or SIGINT, or until another process of the same proxy takes over; returns the exit code.
 
-    `drain` is in seconds, `metrics` the address and port for Prometheus.
+    `drain` is in seconds, `metrics` the address and port for Prometheus. `stop` is set before the proxy drains.
     """
     sys.unraisablehook = log_unraisable
     _keep_freed_buffers()
     raise_file_limit()
     loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
+    stop = stop or asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, stop.set)
     runner = _Runner(stop, metrics)
@@ -58,6 +61,7 @@ async def run_proxy(
         log.error("%s", error)
         return 1
     finally:
+        stop.set()
         await runner.close(drain)
 
 

@@ -65,3 +65,10 @@ def test_a_login_creates_the_token_file_that_it_is_given(server, tmp_path):
 def test_an_expanded_token_names_its_empty_defaults(server):
     token = run_acl(server, "token", "read", "-accessor-id=anonymous", "-expanded")
     assert (token["NamespaceDefaultPolicyIDs"], token["NamespaceDefaultRoleIDs"]) == (None, None)
+
+
+def test_the_version_in_a_snapshot_name_needs_no_right_for_the_agent(server, tmp_path):
+    token = server.create_token('acl = "write" operator = "read"')
+    server.until(lambda: server.get("operator/autopilot/health"))
+    server.cli("snapshot", "save", f"-token={token}", "-append-filename=version", str(tmp_path / "a.snap"))
+    assert (tmp_path / "a-1.16.4.snap").exists()

@@ -1,9 +1,13 @@
 """The forms, defaults and tokens of service definitions."""
 
+import select
 import signal
+import socket
+from contextlib import ExitStack
 
 import pytest
 
+from tests.support.process import free_ports
 from tests.system.drop_in.lab import acl_settings
 
 
@@ -117,3 +121,23 @@ def test_central_defaults_survive_a_restart_without_servers(lab):
         agent.stop(signal.SIGKILL)
     client.start()
     assert client.until(lambda: client.get("agent/service/web-sidecar-proxy"))["Proxy"]["Config"] == config
+
+
+def test_a_stopping_proxy_deregisters_while_connections_are_open(lictor_only, agent):
+    public, upstream = free_ports(2)
+    agent.write_entry("service-intentions", "own", Sources=[{"Name": "own", "Action": "allow"}])
+    with socket.create_server(("127.0.0.1", 0)) as service:
+        service.settimeout(60)
+        addresses = (f"-listen=127.0.0.1:{public}", f"-service-addr=127.0.0.1:{service.getsockname()[1]}")
+        flags = ("-service=own", "-register", "-drain=600", f"-upstream=own:{upstream}", *addresses)
+        with agent.running("connect", "proxy", *flags) as proxy, ExitStack() as connections:
+
+            def reach_service():
+                connections.enter_context(socket.create_connection(("127.0.0.1", upstream)))
+                return select.select([service], [], [], 1)[0]
+
+            agent.until(reach_service)
+            proxy.terminate()
+            agent.until(lambda: not agent.get("health/connect/own"))
+            assert proxy.poll() is None
+            proxy.kill()

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -129,3 +130,12 @@ def test_a_remote_command_outlives_its_agent(lab):
         server.stop()
         stopped.touch()
         until(ended.exists)
+
+
+def test_an_interrupt_reaches_the_handler(agent, tmp_path):
+    began, interrupted = tmp_path / "began", tmp_path / "interrupted"
+    script = f"trap 'touch {interrupted}; exit' INT; touch {began}; for i in $(seq 100); do sleep 0.1; done"
+    with agent.running("watch", "-type=nodes", script) as command:
+        until(began.exists)
+        command.send_signal(signal.SIGINT)
+        agent.until(interrupted.exists, 20)

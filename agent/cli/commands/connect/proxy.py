@@ -78,18 +78,24 @@ def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
 async def _run_proxy(
     source: AgentSource, drain: float, metrics: tuple[str, int] | None, registration: ProxyRegistration | None
 ) -> int:
-    """Run the proxy; if requested, an unregistered one is registered while it runs."""
+    """Run the proxy; if requested, an unregistered one is registered while it accepts calls."""
+    import asyncio
+
     from connect_proxy.runner import run_proxy
-    from eventloop.tasks import Tasks
+    from eventloop.tasks import race
 
     if registration is None:
         return await run_proxy(source, drain, metrics)
-    try:
-        async with Tasks() as tasks:
-            tasks.run("registering the proxy", registration.keep_registered())
-            return await run_proxy(source, drain, metrics)
-    finally:
-        await registration.remove()
+    stop = asyncio.Event()
+
+    async def register() -> None:
+        try:
+            await race(registration.keep_registered(), stop.wait())
+        finally:
+            await registration.remove()
+
+    code, _ = await asyncio.gather(run_proxy(source, drain, metrics, stop), register())
+    return code
 
 
 def find_sidecar(api: ApiClient, service_id: str) -> str:

@@ -120,7 +120,7 @@ def _parse_ports(texts: list[str]) -> set[int]:
     ports: set[int] = set()
     for text in texts:
         first, colon, last = text.partition(":")
-        low, high = map(_parse_port, (first or "1", last or "65535") if colon else (text, text))
+        low, high = map(_parse_port, (first.lstrip("0") or "1", last or "65535") if colon else (text, text))
         if low > high:
             raise ValueError(f"{text!r} is not a range of ports")
         ports.update(range(low, high + 1))

@@ -89,7 +89,9 @@ def _run_handler(command: list[str], index: int, data: bytes) -> int:
             tree.group = process.pid
         tree.set_root(process.pid)
         process.communicate(data)
-    except StopRequested:
+    except StopRequested as stop:
+        if stop.args[0] == signal.SIGINT:
+            tree.send_signal(signal.SIGINT)
         # Each further signal skips one wait.
         with suppress(subprocess.TimeoutExpired, StopRequested):
             process.wait(FINISH_TIMEOUT)

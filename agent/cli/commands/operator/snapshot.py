@@ -5,6 +5,7 @@ import json
 import os
 import sys
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, BinaryIO
 
@@ -87,6 +88,10 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
         print(f"Warning: -append-filename ignores {word!r}; it knows {', '.join(_NAME_PARTS)}.", file=sys.stderr)
     if wanted.isdisjoint(_NAME_PARTS):
         return file
+    if wanted == {"version"}:
+        with suppress(ApiError, StopIteration):  # Tokens from Consul have operator:read for this, not agent:read.
+            servers = create_client(flags).get("/v1/operator/autopilot/health")["Servers"]
+            return _add_suffixes(file, [next(server["Version"] for server in servers if server["Leader"])])
     agent = create_client(flags).get("/v1/agent/self")
     values = {
         "version": agent["Config"]["Version"],
@@ -94,7 +99,11 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
         "node": agent["Config"]["NodeName"],
         "status": "leader" if agent["Stats"]["consul"].get("leader") == "true" else "follower",
     }
-    parts = "".join(f"-{printable(values[name])}".replace("/", "_") for name in _NAME_PARTS if name in wanted)
+    return _add_suffixes(file, [values[name] for name in _NAME_PARTS if name in wanted])
+
+
+def _add_suffixes(file: Path, suffixes: list[str]) -> Path:
+    parts = "".join(f"-{printable(suffix)}".replace("/", "_") for suffix in suffixes)
     return file.with_name(file.stem + parts + file.suffix)
 
 
