@@ -540,7 +540,7 @@ class Resolver:
     # Reverse lookups and recursion
 
     async def _resolve_reverse(self, reply: Reply, name: Labels) -> bool:
-        """Answer with the name of an address; False when no node or service of this datacenter has it."""
+        """Answer with the names of an address; False when no node or service of this datacenter has it."""
         address = _reverse_address([label.decode("ascii", "replace").lower() for label in name])
         if address is None:
             return False
@@ -569,8 +569,7 @@ class Resolver:
                 target = (*labels_of(row.service_name), *labels_of(suffix), *zone)
                 if wire.fits(target):
                     reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
-                    return True
-        return False
+        return bool(reply.answers)
 
     async def _recurse(self, reply: Reply, packet: bytes, udp: bool, otherwise: int) -> bytes | None:
         """Return the recursors' response; without recursors, set the status `otherwise`."""

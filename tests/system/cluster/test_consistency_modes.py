@@ -74,11 +74,11 @@ def test_the_leader_answers_unless_a_stale_answer_will_do(cluster: Three, path: 
 
 
 def test_a_read_that_would_be_too_stale_goes_to_the_leader(cluster: Three) -> None:
-    _, headers, _ = _head(cluster.follower, "/v1/catalog/nodes?max_stale=0s")
+    _, headers, _ = _head(cluster.follower, "/v1/catalog/nodes?max_stale=1ns")
     assert (headers["x-consul-effective-consistency"], headers["x-consul-lastcontact"]) == ("leader", "0")
     _, headers, _ = _head(cluster.follower, "/v1/catalog/nodes?max_stale=10m")
     assert headers["x-consul-effective-consistency"] == "stale"
-    _, headers, _ = _head(cluster.leader, "/v1/catalog/nodes?max_stale=0s")
+    _, headers, _ = _head(cluster.leader, "/v1/catalog/nodes?max_stale=1ns")
     assert headers["x-consul-effective-consistency"] == "stale"
 
 

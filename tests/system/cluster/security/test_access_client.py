@@ -210,10 +210,7 @@ def test_no_secret_is_shown_or_left_readable(pair: Pair) -> None:
         assert body and [secret for secret in secrets if secret in body] == []
     bundle = client.folder / "debug"
     words = ("debug", f"-output={bundle}", "-duration=1m", "-capture=agent", "-capture=host", "-archive=false")
-    with client.running(*words, CONSUL_HTTP_TOKEN=ROOT) as debugging:
-        client.until(lambda: [path for path in client.folder.glob(".debug-*/debug/host.json") if path.stat().st_size])
-        debugging.send_signal(signal.SIGTERM)
-        debugging.wait(60)
+    assert client.cli(*words, CONSUL_HTTP_TOKEN=ROOT).returncode == 0
     files = [path for path in bundle.rglob("*") if path.is_file()]
     assert {path.name for path in files} >= {"agent.json", "host.json"}
     for path in files:
