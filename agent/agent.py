@@ -8,7 +8,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from agent import config_reload, remote_exec
 from agent.checks.probe import AgentTls, ProbeContext
@@ -257,11 +257,22 @@ class Agent:
 
     def _create_certificate(self, auto_config: AutoConfigResult | None) -> AgentCertificate:
         config, tokens, dialer = self.config, self.tokens, self.delegate.dialer
+
+        def known_servers() -> list[str]:
+            return list(self.delegate.router.servers) if isinstance(self.delegate, Client) else []
+
+        async def apply_settings(settings: dict[str, Any]) -> None:
+            self.auto_config_settings = settings
+            if problem := await self.reload():
+                log.error("cannot apply the new settings of auto_config: %s", problem)
+
         if auto_config is not None:
-            store = StoredAutoConfig(config, self.data.path, auto_config)
+            store = StoredAutoConfig(config, self.data.path, auto_config, known_servers, apply_settings)
             return AgentCertificate(config, store.get_certificate, self.tls_manager.update, store.store_certificate)
         return AgentCertificate(
-            config, lambda: request_first_certificate(config, dialer, lambda: tokens.agent), self.tls_manager.update
+            config,
+            lambda: request_first_certificate(config, dialer, lambda: tokens.agent, known_servers),
+            self.tls_manager.update,
         )
 
     def _create_access(self) -> TokenAccess:

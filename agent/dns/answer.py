@@ -563,12 +563,14 @@ class Resolver:
             services_reply = await self._read("Catalog.ServiceNodes", args)
         except RpcError:
             return False
+        targets: dict[Labels, None] = {}
         for row in services_reply.value.service_nodes or ():
             if is_same_ip(row.service_address, address):
                 suffix = names.service_suffix(spelled(row.namespace) if self._namespace else "", datacenter)
                 target = (*labels_of(row.service_name), *labels_of(suffix), *zone)
                 if wire.fits(target):
-                    reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
+                    targets[target] = None
+        reply.answers += [Record(name, wire.PTR, 0, targets=(target,)) for target in targets]
         return bool(reply.answers)
 
     async def _recurse(self, reply: Reply, packet: bytes, udp: bool, otherwise: int) -> bytes | None:

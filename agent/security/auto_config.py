@@ -10,6 +10,7 @@ import base64
 import logging
 import os
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +22,10 @@ from agent.config.stanzas.tls import to_current_version_name
 from agent.security.auto_encrypt import (
     INITIAL_TRUST_DOMAIN,
     InitialCertificate,
+    KnownServers,
     call_until_reply,
     certificate_request,
+    find_rpc_address,
     server_address,
 )
 from model.codec.wire import WireError, pack, unpack
@@ -93,15 +96,26 @@ class AutoConfigResult(msgspec.Struct, frozen=True):
 class StoredAutoConfig:
     """The result of `auto_config` while the agent runs: its file always has the current certificate."""
 
-    def __init__(self, config: Config, data_dir: Path | None, result: AutoConfigResult) -> None:
+    def __init__(
+        self,
+        config: Config,
+        data_dir: Path | None,
+        result: AutoConfigResult,
+        known_servers: KnownServers,
+        on_settings: Callable[[dict[str, Any]], Awaitable[None]],
+    ) -> None:
+        """`on_settings` gets the settings of each new result, which may have another token."""
         self._config = config
+        self._known_servers = known_servers
+        self._on_settings = on_settings
         self._data_dir = data_dir
         self._result = result
 
     async def get_certificate(self) -> InitialCertificate:
         """Return the agent's certificate, or request a new one if it has expired."""
         if not self._result.is_valid:
-            self._result = await request_auto_config(self._config, self._data_dir, self._result)
+            self._result = await request_auto_config(self._config, self._data_dir, self._result, self._known_servers)
+            await self._on_settings(self._result.settings)
         return self._result.initial_certificate
 
     async def store_certificate(self, first: InitialCertificate) -> None:
@@ -124,7 +138,7 @@ async def obtain_auto_config(config: Config, data_dir: Path | None) -> AutoConfi
 
 
 async def request_auto_config(
-    config: Config, data_dir: Path | None, previous: AutoConfigResult | None = None
+    config: Config, data_dir: Path | None, previous: AutoConfigResult | None = None, known_servers: KnownServers = list
 ) -> AutoConfigResult:
     """Request the configuration and store it. Raises ConfigError without an intro token.
 
@@ -134,10 +148,14 @@ async def request_auto_config(
     key = ""
 
     async def find_addresses() -> list[str]:
-        join_addresses = await discover_addresses("LAN", config.auto_config.server_addresses)
-        return list(
-            dict.fromkeys(server_address(address, config.ports.server, keep_port=True) for address in join_addresses)
-        )
+        addresses = known_servers()
+        for address in await discover_addresses("LAN", config.auto_config.server_addresses):
+            try:
+                addresses.append(server_address(address, config.ports.server, keep_port=True))
+            except ValueError:
+                log.warning("skipping an address of auto_config with an invalid port: address=%s", address)
+        stored = previous.settings.get("retry_join", ()) if previous is not None else ()
+        return addresses + [find_rpc_address(config, address) for address in stored]
 
     def make_args() -> AutoConfigRequest:
         nonlocal key

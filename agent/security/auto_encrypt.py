@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from agent.cluster.attachment.targets import to_server_address
 from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
+from agent.security.leaf_certificates import find_signer
 from agent.security.server_clock import ServerClock
 from agent.security.tls_contexts import (
     NO_CREDENTIALS,
@@ -47,6 +48,8 @@ INITIAL_TRUST_DOMAIN = "auto-encrypt.consul"
 """The trust domain in the first request, as the real one is still unknown."""
 
 OnCredentials = Callable[[AutoTlsCredentials], None]
+KnownServers = Callable[[], list[str]]
+"""Returns the RPC addresses of the servers that a running agent knows; the configured ones may be long gone."""
 
 
 class InitialCertificate(NamedTuple):
@@ -104,7 +107,7 @@ async def call_until_reply(
     backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
     context = auto_tls_context(config)
     while True:
-        for address in await find_addresses():
+        for address in dict.fromkeys(await find_addresses()):
             try:
                 reply = await call_insecure(dialer, address, context, method, make_args(), CALL_TIMEOUT)
             except (RpcError, OSError) as error:
@@ -115,13 +118,15 @@ async def call_until_reply(
         await asyncio.sleep(backoff.next_delay())
 
 
-async def request_first_certificate(config: Config, dialer: Dialer, token: Callable[[], str]) -> InitialCertificate:
+async def request_first_certificate(
+    config: Config, dialer: Dialer, token: Callable[[], str], known_servers: KnownServers
+) -> InitialCertificate:
     """Request a certificate from the servers that the agent joins; `token` returns the agent's token."""
     key = ""
 
     async def find_addresses() -> list[str]:
         join_addresses = await discover_addresses("LAN", config.retry_join)
-        return list(dict.fromkeys(find_rpc_address(config, address) for address in join_addresses))
+        return [*known_servers(), *(find_rpc_address(config, address) for address in join_addresses)]
 
     def make_args() -> CASignRequest:
         nonlocal key
@@ -161,7 +166,8 @@ class AgentCertificate:
         self._manual_roots: list[str] = []
         self._verify_server_hostname = False
         self._issued = IssuedCert()
-        self._root_id = ""
+        self._key = ""
+        self._roots = IndexedCARoots()
 
     async def obtain(self) -> None:
         """Get the first certificate."""
@@ -171,8 +177,7 @@ class AgentCertificate:
         self._install(first.issued, first.key, first.roots)
 
     def _install(self, issued: IssuedCert, key: str, roots: IndexedCARoots) -> None:
-        self._issued = issued
-        self._root_id = roots.active_root_id
+        self._issued, self._key, self._roots = issued, key, roots
         mesh_roots = "".join(root.root_cert for root in roots.roots or ())
         self._on_credentials(
             AutoTlsCredentials(
@@ -181,7 +186,7 @@ class AgentCertificate:
         )
 
     async def renew_forever(self, caller: Caller) -> None:
-        """Renew the certificate in time, and when the CA has a new root."""
+        """Renew the certificate in time, and when the CA has a new signer. Stop trusting removed roots."""
 
         def request() -> DCSpecificRequest:
             wait = max(1.0, min(ROOTS_QUERY_TIME, self._clock.seconds_until_renewal(self._issued)))
@@ -190,7 +195,9 @@ class AgentCertificate:
             )
 
         async def renew_if_due(roots: IndexedCARoots) -> None:
-            if self._clock.seconds_until_renewal(self._issued) > 0 and roots.active_root_id == self._root_id:
+            if self._clock.seconds_until_renewal(self._issued) > 0 and find_signer(roots) == find_signer(self._roots):
+                if roots.roots != self._roots.roots:
+                    self._install(self._issued, self._key, roots)
                 return
             key, csr = certificate_request(self._config, roots.trust_domain)
             issued = await caller.call("ConnectCA.Sign", CASignRequest(csr=csr, datacenter=self._config.datacenter))

@@ -53,6 +53,19 @@ class _Key(NamedTuple):
     account: str = ""
 
 
+class Signer(NamedTuple):
+    """What signs certificates. In a secondary datacenter or with Vault, the key changes under the same root."""
+
+    root_id: str = ""
+    key_id: str = ""
+
+
+def find_signer(roots: IndexedCARoots) -> Signer:
+    """Return the CA's current signer."""
+    keys = (root.signing_key_id for root in roots.roots or () if root.id == roots.active_root_id)
+    return Signer(roots.active_root_id, next(keys, ""))
+
+
 async def _no_account(token: str) -> str:
     return ""
 
@@ -72,7 +85,7 @@ class LeafCertificates:
         self._caller = caller
         self._datacenter = datacenter
         self._clock = ServerClock(clock)
-        self._certificates: dict[_Key, tuple[IssuedCert, str]] = {}
+        self._certificates: dict[_Key, tuple[IssuedCert, Signer]] = {}
         self._locks: dict[_Key, asyncio.Lock] = {}
         self._turns = asyncio.Semaphore(MAX_STARTING)
         self._retry_times: dict[_Key, float] = {}
@@ -106,16 +119,16 @@ class LeafCertificates:
         assert self._roots.answer is not None
         return self._roots.answer
 
-    def _find_current(self, key: _Key, active_root: str) -> IssuedCert | None:
-        certificate, root = self._certificates.get(key, (None, ""))
-        if certificate is None or root != active_root or self._clock.seconds_until_renewal(certificate) <= 0:
+    def _find_current(self, key: _Key, active: Signer) -> IssuedCert | None:
+        certificate, signer = self._certificates.get(key, (None, Signer()))
+        if certificate is None or signer != active or self._clock.seconds_until_renewal(certificate) <= 0:
             return None
         return certificate
 
     async def get(
         self, service: str, token: str = "", dns_names: Iterable[str] = (), namespace: Stored = "", account: str = ""
     ) -> IssuedCert:
-        """Return a certificate with its key, renewing it if it is due or the root has changed.
+        """Return a certificate with its key, renewing it if it is due or the signer has changed.
 
         Raises RpcError if there is no valid one. The servers check the permissions of `token` only when a new
         certificate is issued. `account` is the token's: only tokens of the same account share a certificate.
@@ -127,14 +140,14 @@ class LeafCertificates:
             return current  # Another task is retrying, which may take long if Vault does not respond.
         try:
             async with lock:
-                return self._find_current(key, roots.active_root_id) or await self._renew(key, roots, token)
+                return self._find_current(key, find_signer(roots)) or await self._renew(key, roots, token)
         finally:
             if key not in self._certificates and not lock.locked():
                 self._locks.pop(key, None)
 
     def _find_valid(self, key: _Key, roots: IndexedCARoots) -> IssuedCert | None:
-        certificate, root = self._certificates.get(key, (None, ""))
-        trusted = any(item.id == root for item in roots.roots or ())
+        certificate, signer = self._certificates.get(key, (None, Signer()))
+        trusted = any(item.id == signer.root_id for item in roots.roots or ())
         return certificate if certificate is not None and trusted and self._clock.is_valid(certificate) else None
 
     async def _renew(self, key: _Key, roots: IndexedCARoots, token: str) -> IssuedCert:
@@ -224,7 +237,7 @@ class LeafCertificates:
         complete = msgspec.structs.replace(issued, private_key_pem=certificates.key_pem(private))
         while len(self._certificates) >= MAX_CERTIFICATES and key not in self._certificates:
             self._forget(next(iter(self._certificates)))
-        self._certificates[key] = complete, roots.active_root_id
+        self._certificates[key] = complete, find_signer(roots)
         self._retry_times.pop(key, None)
         self._failures.pop(key, None)
         return complete

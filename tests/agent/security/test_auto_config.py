@@ -5,6 +5,7 @@ import base64
 import stat
 import time
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -16,7 +17,13 @@ from agent.security.auto_encrypt import AgentCertificate
 from agent.security.tls_contexts import AutoTlsCredentials
 from model.codec.wire import pack
 from model.go.time import GoTime
-from model.structs.auto_config import AutoConfigAcl, AutoConfigResponse, AutoConfigSettings, AutoConfigTokens
+from model.structs.auto_config import (
+    AutoConfigAcl,
+    AutoConfigGossip,
+    AutoConfigResponse,
+    AutoConfigSettings,
+    AutoConfigTokens,
+)
 from model.structs.connect import IndexedCARoots, IssuedCert
 from tests.agent.security.fake_servers import DOMAIN, Servers
 
@@ -40,7 +47,11 @@ async def test_a_renewed_certificate_is_saved_for_the_next_start(tmp_path: Path)
         ca_roots=IndexedCARoots(active_root_id="root-7", trust_domain=DOMAIN),
     )
     told = AutoConfigResult(config.node_name, config.datacenter, "key", base64.b64encode(pack(answer)).decode())
-    kept, taken, servers = StoredAutoConfig(config, tmp_path, told), list[AutoTlsCredentials](), Servers()
+    kept, taken, servers = (
+        StoredAutoConfig(config, tmp_path, told, list, AsyncMock()),
+        list[AutoTlsCredentials](),
+        Servers(),
+    )
     certificate = AgentCertificate(config, kept.get_certificate, taken.append, kept.store_certificate)
     await certificate.obtain()
     keeping = asyncio.ensure_future(certificate.renew_forever(servers))  # type: ignore[arg-type]
@@ -74,3 +85,19 @@ async def test_a_token_may_be_written_after_the_start(tmp_path: Path, monkeypatc
     async with asyncio.timeout(60):
         with pytest.raises(ConfigError, match="anyone could receive the introduction token"):  # So the token was found.
             await asked
+
+
+async def test_after_an_expiry_all_servers_are_asked_and_the_new_token_applies(tmp_path, monkeypatch):
+    settings = ASKS.replace('["127.0.0.1"]', '["127.0.0.1:abc", "127.0.0.1"]')
+    config, _ = load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", settings])
+    old = AutoConfigResponse(config=AutoConfigSettings(gossip=AutoConfigGossip(retry_join=["127.0.0.3:8301"])))
+    expired = AutoConfigResult(config.node_name, config.datacenter, "key", base64.b64encode(pack(old)).decode())
+
+    async def call(dialer, config, find_addresses, method, make_args):
+        assert await find_addresses() == ["127.0.0.2:8300", "127.0.0.1:8300", "127.0.0.3:8300"]
+        return AutoConfigResponse(config=AutoConfigSettings(acl=AutoConfigAcl(tokens=AutoConfigTokens(agent="new"))))
+
+    monkeypatch.setattr(auto_config, "call_until_reply", call)
+    on_settings = AsyncMock()
+    await StoredAutoConfig(config, tmp_path, expired, lambda: ["127.0.0.2:8300"], on_settings).get_certificate()
+    assert on_settings.await_args.args[0]["acl"]["tokens"] == {"agent": "new"}

@@ -112,3 +112,12 @@ def test_replication_continues_after_rows_have_exchanged_their_names(lictor_only
             primary.put(f"acl/{kind}/{identifier}", {"Name": name})
     secondary.restart()
     secondary.until(lambda: list_rows(secondary) == list_rows(primary))
+
+
+def test_a_new_intermediate_renews_leaves(secondary):
+    def serial():
+        return secondary.get("agent/connect/ca/leaf/renewed")["SerialNumber"]
+
+    first, ca = secondary.until(serial), secondary.get("connect/ca/configuration")
+    secondary.put("connect/ca/configuration", ca | {"Config": ca["Config"] | {"PrivateKeyBits": 384}})
+    secondary.until(lambda: serial() != first, 30)

@@ -94,7 +94,7 @@ def test_a_backtick_in_a_value_is_doubled(agent):
     assert answers(agent, "quoted.node.consul", "TXT") == ['"key=a``b"']
 
 
-def test_an_address_has_one_name(agent):
+def test_a_reverse_lookup_names_a_service_once(agent):
     for node in ("first", "second"):
         register(agent, node, "shared", "192.0.2.77")
     assert answers(agent, "77.2.0.192.in-addr.arpa", "PTR") == ["shared.service.dc1.consul."]
