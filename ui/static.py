@@ -6,10 +6,12 @@ import re
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import quote
 
 ROOT = Path(__file__).parent / "app"
 _TYPES = {
     ".html": "text/html; charset=utf-8",
+    ".htm": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".svg": "image/svg+xml",
@@ -51,7 +53,7 @@ def _read(root: Path, name: str) -> bytes | None:
     """Read a file below a directory; None if it does not exist, is outside the directory, or has an unknown type."""
     try:
         path = (root / name).resolve()
-        if not path.is_relative_to(root.resolve()) or not path.is_file() or path.suffix not in _TYPES:
+        if not path.is_relative_to(root.resolve()) or not path.is_file() or Path(name).suffix.lower() not in _TYPES:
             return None
         return path.read_bytes()
     except (OSError, ValueError):
@@ -99,7 +101,7 @@ def _has_tag(header: str, tag: str) -> bool:
 def _choose_file(path: str, directory: str) -> str:
     if not directory:
         return path if "." in path and "/" not in path else "index.html"
-    if Path(path).suffix in _TYPES:
+    if Path(path).suffix.lower() in _TYPES:
         return path
     own_index = str(Path(path, "index.html"))
     return own_index if _read(Path(directory), own_index) is not None else "index.html"
@@ -116,6 +118,8 @@ def serve_file(
     security policy, which is not designed for them.
     """
     name = _choose_file(path, directory)
+    if name == f"{path}/index.html":  # Its relative links need the slash.
+        return StaticResponse(301, b"", "", {"Location": f"{base}{quote(path, errors='surrogateescape')}/"})
     file = _read_custom(directory, name) if directory else _read_bundled(name)
     headers = {
         "Content-Security-Policy": CONTENT_SECURITY_POLICY,
@@ -138,4 +142,4 @@ def serve_file(
     headers["ETag"] = f'"{tag}"'
     if _has_tag(known_tags, tag):
         return StaticResponse(304, b"", "", headers)
-    return StaticResponse(200, data, _TYPES[Path(name).suffix], headers)
+    return StaticResponse(200, data, _TYPES[Path(name).suffix.lower()], headers)

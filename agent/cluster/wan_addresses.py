@@ -49,6 +49,8 @@ def _wan_endpoint(address: str, port: int, tagged: Mapping[str, ServiceAddress] 
 
 def _wan_as_lan(tagged: Mapping[str, T]) -> dict[str, T]:
     """Return tagged addresses for DNS, which answers by address family, and only reads the `lan_` tags."""
+    if not any(tag.startswith("wan") for tag in tagged):
+        return dict(tagged)
     return {f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged}
 
 

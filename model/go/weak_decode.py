@@ -94,10 +94,18 @@ def _unknown_key_error(path: str) -> str:
 _folded: dict[type, dict[str, Field]] = {}
 
 
+_ALIASES = {
+    "APIGatewayTLSConfiguration": {"tls_min_version": "minversion", "tls_max_version": "maxversion"},
+    "ServiceConsumer": {"peer_name": "peer"},
+}
+"""Further keys that Consul's files may use for a field, by struct."""
+
+
 def _fields_by_fold(cls: type[Wire]) -> dict[str, Field]:
     fields = _folded.get(cls)
     if fields is None:
         fields = _folded[cls] = {field.name.lower(): field for field in fields_of(cls) if not field.hidden}
+        fields |= {alias: fields[name] for alias, name in _ALIASES.get(cls.__name__, {}).items()}
     return fields
 
 
@@ -125,6 +133,8 @@ class _Decoder:
                 field = fields.get(key.lower().replace("_", ""))
             if field is not None and field.namespace_marker and NAMESPACES_IN_JSON.get() is False:
                 field = None
+            if field is None and key.lower() in ("namespace", "partition") and item in ("", None):
+                continue  # As templates leave them.
             if field is None and key.lower() == "partition" and _accepts_partition(fields):
                 if problem := partition_problem(item):
                     self.problems.append(f"'{f'{path}.{key}' if path else key}': {problem}")

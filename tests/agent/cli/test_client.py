@@ -217,7 +217,10 @@ def test_a_redirect_is_only_followed_on_the_same_host(host: str, status: int) ->
 
 
 def test_a_loop_of_redirects_ends() -> None:
-    with listener(lambda data: redirect_to("/")) as ((host, port), _), pytest.raises(ApiError, match="10 redirects"):
+    with (
+        listener(lambda data: redirect_to("/v1/a")) as ((host, port), _),
+        pytest.raises(ApiError, match="10 redirects"),
+    ):
         api({}, http_addr=f"{host}:{port}").get("/")
 
 

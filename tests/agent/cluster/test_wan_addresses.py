@@ -57,3 +57,9 @@ def test_dns_gets_the_wan_address_for_each_ip_family() -> None:
 def test_an_address_without_a_wan_equivalent_is_unchanged() -> None:
     node = Node(node="n", address="10.0.0.1", datacenter="dc2")
     assert translate_addresses(IndexedNodes(nodes=[node]), "dc1").nodes == [node]
+
+
+def test_dns_keeps_the_lan_addresses_of_a_node_that_has_no_others() -> None:
+    node = Node(node="n", address="10.0.0.1", datacenter="dc2", tagged_addresses={"lan_ipv6": "fd00::1"})
+    (found,) = translate_addresses(IndexedNodes(nodes=[node]), "dc1", for_dns=True).nodes
+    assert found.tagged_addresses["lan_ipv6"] == "fd00::1"

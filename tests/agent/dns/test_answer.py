@@ -200,9 +200,9 @@ def test_answers_are_served_from_the_cache(tmp_path: Path) -> None:
     with dev_agent(tmp_path, dns_config={"use_cache": True, "cache_max_age": "1h"}) as agent:
         register(agent, "c1", "10.4.0.1", "cached", Port=1)
         agent.json("POST", "/v1/query", {"Name": "cached", "Service": {"Service": "cached"}})
-        for zone in ("service", "query"):
+        for zone, rcode in (("service", "SERVFAIL"), ("query", "NXDOMAIN")):
             assert [str(row.rdata) for row in ask(agent, f"cached.{zone}.consul").rr] == ["10.4.0.1"]
-            assert RCODE.get(ask(agent, f"cached.{zone}.dc9.consul").header.rcode) == "SERVFAIL"
+            assert RCODE.get(ask(agent, f"cached.{zone}.dc9.consul").header.rcode) == rcode
         assert [len(ask(agent, "cached.service.consul").rr) for _ in range(3)] == [1, 1, 1]  # Now its packet is cached.
         register(agent, "c2", "10.4.0.2", "cached", Port=1)
         agent.until(lambda: len(ask(agent, "cached.service.consul").rr) == 2)  # Refreshed in the background.

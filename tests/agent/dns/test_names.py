@@ -22,7 +22,10 @@ from agent.dns.names import ParsedName, parse
             "v1.metrics.port.web.service.dc2",
             ParsedName("service", "web", "v1", "dc2", port="metrics", fallback_tag="v1.metrics.port"),
         ),
-        ("_metrics._tcp.web.service", ParsedName("service", "web", "", "dc1", port="metrics")),
+        (
+            "_metrics._tcp.web.service",
+            ParsedName("service", "web", "", "dc1", port="metrics", fallback_tag="_metrics._tcp"),
+        ),
         ("port.web.service", ParsedName("service", "web", "port", "dc1")),
         ("web.service.a.b", ParsedName("")),
         ("web.service.DC2.dc", ParsedName("service", "web", "", "dc2")),

@@ -34,7 +34,7 @@ MISSING = ParsedName("")
         ("web.service.default.ap", WEB._replace(namespace="")),
         ("v1.web.service.shop.dc2", WEB._replace(tag="v1", datacenter="dc2")),
         ("_web._v1.service.shop.ns", WEB._replace(tag="v1")),
-        ("_admin._tcp.web.service.shop.ns", WEB._replace(port="admin")),
+        ("_admin._tcp.web.service.shop.ns", WEB._replace(port="admin", fallback_tag="_admin._tcp")),
         ("web.service.shop.ns.east.peer", WEB._replace(peer="east")),
         ("web.service.ingress.ns", WEB._replace(namespace="ingress")),
         ("web.connect.shop.ns", WEB._replace(kind="connect")),

@@ -235,3 +235,23 @@ def test_a_configured_header_replaces_that_of_the_ui(server):
 def test_cache_control_may_have_large_or_no_values(server):
     headers = {"Cache-Control": "max-age=2147483647, stale-if-error"}
     assert server.send("GET", "catalog/nodes", headers=headers).status == 200
+
+
+def test_a_folder_of_a_custom_ui_is_redirected(server):
+    assert server.send("GET", "/ui/help").headers["Location"].endswith("help/")
+
+
+def test_the_datacenters_ignore_options_for_blocking(server):
+    assert server.get("catalog/datacenters?wait=5&index=x") == ["dc1"]
+
+
+def test_virtual_addresses_may_name_their_datacenter(server):
+    server.put("internal/service-virtual-ip", {"Datacenter": "dc1", "Service": "none", "ManualVIPs": ["192.0.2.9"]})
+
+
+def test_hidden_services_of_a_node_are_an_empty_list(server):
+    register(server, "busy", "hidden")
+    assert (
+        server.get("catalog/node-services/busy", server.create_token('node "busy" { policy = "read" }'))["Services"]
+        == []
+    )

@@ -125,3 +125,21 @@ def test_redirecting_needs_no_agent_read(server, flags):
     server.until(lambda: server.get("catalog/service/web-sidecar-proxy"))
     token = server.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})["SecretID"]
     assert ":21007" in redirect(server, "-proxy-id=web-sidecar-proxy", f"-token={token}", *flags)
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "stored"),
+    [
+        ("service-defaults", 'namespace = "" partition = "" protocol = "http"', '"Protocol":"http"'),
+        ("exported-services", 'services = [{name = "a", consumers = [{peer_name = "p"}]}]', '"Peer":"p"'),
+        (
+            "api-gateway",
+            'listeners = [{name = "a", port = 1, protocol = "tcp", tls {tls_min_version = "TLSv1_2"}}]',
+            '"MinVersion":"TLSv1_2"',
+        ),
+    ],
+)
+def test_files_may_have_empty_tenants_and_older_keys(server, tmp_path, kind, fields, stored):
+    (tmp_path / "entry.hcl").write_text(f'kind = "{kind}" name = "default" {fields}')
+    assert server.cli("config", "write", str(tmp_path / "entry.hcl")).returncode == 0
+    assert stored in server.send("GET", f"config/{kind}/default").text

@@ -97,8 +97,7 @@ async def deregister(request: ApiRequest) -> bool:
 @route("GET", "/v1/catalog/datacenters", Operation(query=(CACHED,), answer=list[str]))
 async def datacenters(request: ApiRequest) -> Any:
     """All datacenters, nearest first."""
-    options = request.query_options()
-    options.pop("datacenter")
+    options = request.consistency()
     reply = await request.cached_call("Catalog.ListDatacenters", DatacentersRequest(**options), fresh=False)
     return ApiResponse(encode_json(reply, request.pretty), 200, JSON, request.cache_headers)
 

@@ -36,6 +36,7 @@ async def nodes(request: ApiRequest) -> ApiResponse:
 class _ManualAddresses(Wire, frozen=True):
     """Addresses for one service."""
 
+    datacenter: str = ""
     service: str = ""
     manual_vips: Annotated[list[str] | None, Name("ManualVIPs")] = None
 
@@ -49,7 +50,7 @@ async def assign_virtual_ips(request: ApiRequest) -> Any:
     """Set the virtual addresses of a service, and remove them from other services."""
     body = await request.body(_ManualAddresses)
     args = AssignVirtualIPsRequest(
-        datacenter=request.datacenter,
+        datacenter=body.datacenter or request.datacenter,
         token=request.token,
         service=body.service,
         manual_vips=body.manual_vips,

@@ -22,6 +22,8 @@ NO_EFFECT = "Accepted for compatibility; no effect"
 """How the help of a flag begins that is ignored on purpose."""
 UNCHECKED = ("kubernetes await-redirect", "kubernetes manifests", "snapshot agent")
 """These commands convert all their flags to a struct without naming them."""
+WITHOUT_AGENT = ("troubleshoot upstreams",)
+"""These commands accept the flags for an agent's API only because Consul's do."""
 
 
 @functools.cache
@@ -95,7 +97,10 @@ def find_unread_flags(command):
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name not in UNCHECKED])
 def test_every_flag_is_read(name):
     command = COMMANDS[name]
-    assert find_unread_flags(command) == {flag.name for flag in command.flags if flag.help.startswith(NO_EFFECT)}
+    ignored = {flag.name for flag in command.shared} if name in WITHOUT_AGENT else set()
+    assert find_unread_flags(command) - ignored == {
+        flag.name for flag in command.flags if flag.help.startswith(NO_EFFECT)
+    }
 
 
 def test_a_flag_that_only_a_neighbouring_command_reads_is_found():
