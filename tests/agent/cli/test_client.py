@@ -221,7 +221,7 @@ def test_a_loop_of_redirects_ends() -> None:
         listener(lambda data: redirect_to("/v1/a")) as ((host, port), _),
         pytest.raises(ApiError, match="10 redirects"),
     ):
-        api({}, http_addr=f"{host}:{port}").get("/")
+        api({}, http_addr=f"{host}:{port}").get("/v1/a")
 
 
 def test_a_user_needs_no_password() -> None:
