@@ -132,7 +132,8 @@ def test_a_remote_command_outlives_its_agent(lab):
         until(ended.exists)
 
 
-def test_an_interrupt_reaches_the_handler(agent, tmp_path):
+def test_an_interrupt_reaches_the_handler(lictor_only, agent, tmp_path):
+    """Consul passes it on, too, but not reliably."""
     began, interrupted = tmp_path / "began", tmp_path / "interrupted"
     script = f"trap 'touch {interrupted}; exit' INT; touch {began}; for i in $(seq 100); do sleep 0.1; done"
     with agent.running("watch", "-type=nodes", script) as command:

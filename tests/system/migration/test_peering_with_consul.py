@@ -81,7 +81,8 @@ def clusters(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[list[Cl
         for one in made:
             one.begin()
         token = made[0].json("POST", "/v1/peering/token", {"PeerName": "other"})["PeeringToken"]
-        made[1].json("POST", "/v1/peering/establish", {"PeerName": "other", "PeeringToken": token})
+        body = {"PeerName": "other", "PeeringToken": token}  # A new Consul server has no certificate for peers yet.
+        made[1].until(lambda: made[1].json("POST", "/v1/peering/establish", body) is not None)
         for one in made:
             one.until(lambda one=one: one.sees("web"))
         yield made

@@ -148,7 +148,7 @@ MUTANTS = {
         "age", StaleReads._find_last_reply, "last_contact + age", "last_contact", "DNS", "cut_client"
     ),
     "dns-ignores-max-stale": Mutant("age", Resolver._read, "not args.allow_stale or", "True or", "DNS", "start_alone"),
-    "cache-ignores-max-age": Mutant("age", Cache.plain, "limit is None or age < limit", "True", "queries"),
+    "cache-ignores-max-age": Mutant("age", Cache.plain, "bound is None or age < bound", "True", "queries"),
     "new-server-answers": Mutant(
         "never emptier", FollowerReads.is_fresh, "raft.has_caught_up", "True", "DNS", "lose_disk"
     ),
