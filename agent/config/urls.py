@@ -1,4 +1,4 @@
-"""Removes credentials from URLs for logs and responses."""
+"""URLs in the configuration: their default host, and their forms without credentials for logs and responses."""
 
 import re
 

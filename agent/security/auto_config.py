@@ -104,7 +104,7 @@ class StoredAutoConfig:
         known_servers: KnownServers,
         on_settings: Callable[[dict[str, Any]], Awaitable[None]],
     ) -> None:
-        """`on_settings` gets the settings of each new result, which may have another token."""
+        """`on_settings` gets the settings of a new result that has another token."""
         self._config = config
         self._known_servers = known_servers
         self._on_settings = on_settings
@@ -114,8 +114,10 @@ class StoredAutoConfig:
     async def get_certificate(self) -> InitialCertificate:
         """Return the agent's certificate, or request a new one if it has expired."""
         if not self._result.is_valid:
-            self._result = await request_auto_config(self._config, self._data_dir, self._result, self._known_servers)
-            await self._on_settings(self._result.settings)
+            previous = self._result
+            self._result = await request_auto_config(self._config, self._data_dir, previous, self._known_servers)
+            if self._result.agent_token != previous.agent_token:
+                await self._on_settings(self._result.settings)
         return self._result.initial_certificate
 
     async def store_certificate(self, first: InitialCertificate) -> None:
