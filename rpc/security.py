@@ -104,8 +104,10 @@ class Security:
             return True
         domain = self.rules.server_name.lower().split(".", 2)[-1]
         hosts = self._operator_signed_hosts(tls) or ()
-        datacenters = (name.split(".")[1] for name in hosts if "." in name)
-        return any(covers_host(hosts, f"server.{datacenter}.{domain}") for datacenter in datacenters)
+        # A wildcard counts only beside `NODE.server.DC.DOMAIN`: in `*.service.consul`, "service" is no datacenter.
+        parents = (name.partition(".")[2] for name in hosts)
+        covered = [*hosts, *(parent for parent in parents if covers_host(hosts, parent))]
+        return any(name.startswith("server.") and name.endswith(f".{domain}") for name in covered)
 
     def _operator_signed_hosts(self, tls: TlsProtocol) -> set[str] | None:
         """Return the host names in a certificate from the operator's CA; None for an agent's or a service's."""

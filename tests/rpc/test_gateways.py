@@ -41,9 +41,9 @@ class Far(Port):
     async def _gossip(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.gossip.append(await reader.read(100))
 
-    def from_dc1(self, role: str, *groups: list[str]) -> GatewayDialer:
+    def from_dc1(self, role: str, *groups: list[str], names: tuple[str, ...] = ()) -> GatewayDialer:
         """The route to it for a caller with a dc1 certificate of that role."""
-        files = self.authority.files(f"near-{role}", CertificateSpec(role, "dc1"))  # type: ignore[arg-type]
+        files = self.authority.files(f"near-{role}", CertificateSpec(role, "dc1", dns_names=names))
 
         def context(protocol: str) -> ssl.SSLContext:
             made = self.authority.context(files, False)
@@ -100,3 +100,20 @@ async def test_only_servers_may_gossip_and_a_protocol_name_is_required(far: Far)
     writer.write(b"\x04")
     assert await asyncio.wait_for(reader.read(), 60) == b""
     writer.close()
+
+
+@pytest.mark.parametrize(
+    ("names", "heard"),
+    [
+        (("*.service.consul",), []),
+        (("*.node.consul",), []),
+        (("*.service.consul", "a.server.dc1.consul"), []),
+        (("*.dc1.consul", "a.server.dc1.consul"), [b"hello"]),
+    ],
+)
+async def test_a_wildcard_may_gossip_only_for_the_datacenter_of_a_server(far, names, heard):
+    reader, writer = await far.from_dc1("client", [far.address], names=names).connect("b.dc2", PACKETS_PROTOCOL, 5)
+    writer.write(b"hello")
+    assert await asyncio.wait_for(reader.read(), 60) == b""
+    writer.close()
+    assert far.gossip == heard
