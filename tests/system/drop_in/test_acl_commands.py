@@ -41,14 +41,20 @@ def test_an_agents_token_is_read_from_a_file(server, tmp_path):
     server.put("agent/token/default", {"Token": ""})
 
 
-@pytest.mark.parametrize(
-    ("flag", "selector"), [("-description=new", "value.name == a"), ("-selector=", ""), ("-no-merge", "")]
-)
+@pytest.mark.parametrize(("flag", "selector"), [("-description=new", "value.name == a"), ("-no-merge", "")])
 def test_a_selector_is_only_removed_on_request(server, flag, selector):
     fields = {"AuthMethod": "jobs", "BindType": "service", "BindName": "a", "Selector": "value.name == a"}
     rule = server.put("acl/binding-rule", fields)
     rule = run_acl(server, "binding-rule", "update", f"-id={rule['ID']}", "-bind-name=b", flag)
     assert (rule["Selector"], rule["BindType"]) == (selector, "service")
+
+
+def test_an_empty_selector_does_not_widen_a_rule(lictor_only, server):
+    fields = {"AuthMethod": "jobs", "BindType": "service", "BindName": "a", "Selector": "value.name == a"}
+    rule = server.put("acl/binding-rule", fields)
+    result = server.cli("acl", "binding-rule", "update", f"-id={rule['ID']}", "-selector=")
+    assert result.returncode == 0 and "-no-merge" in result.stderr
+    assert server.get(f"acl/binding-rule/{rule['ID']}")["Selector"] == "value.name == a"
 
 
 def test_a_login_creates_the_token_file_that_it_is_given(server, tmp_path):

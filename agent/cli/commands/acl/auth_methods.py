@@ -1,6 +1,7 @@
 """`acl auth-method` and `acl binding-rule`."""
 
 import json
+import sys
 
 from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
@@ -190,8 +191,8 @@ def update_rule(flags: Flags) -> int:
     existing = _fetch_rule(flags, api)
     unchanged = {"BindType": "service"} if flags["no-merge"] else {key: existing.get(key, "") for key in _RULE_FLAGS}
     changed = {key: flags[flag] for key, flag in _RULE_FLAGS.items() if flags[flag]}
-    if flags["selector"] is not None:
-        changed["Selector"] = flags["selector"]
+    if flags["selector"] == "" and unchanged.get("Selector"):  # An unset variable must not admit every login.
+        print("Warning: an empty -selector keeps the rule's selector; -no-merge removes it", file=sys.stderr)
     body: Row = {"ID": existing["ID"], "AuthMethod": existing["AuthMethod"], **unchanged, **changed}
     if existing.get("BindVars") and not flags["no-merge"] and body["BindType"] == "templated-policy":
         body["BindVars"] = existing["BindVars"]

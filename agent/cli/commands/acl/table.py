@@ -270,7 +270,7 @@ Creates a binding rule.
             _DESCRIPTION,
             F("id", "ID of the rule, or a prefix of it.", names="rule-id"),
             _NO_MERGE,
-            F("selector", f"{_SELECTOR.help} An empty one selects all logins.", default=None),
+            F("selector", f"{_SELECTOR.help} Only -no-merge removes it.", default=None),
             *_OUTPUT_FLAGS,
         ),
         "Changes the given settings and keeps the others; with -no-merge, the others are cleared.",
