@@ -69,6 +69,8 @@ SNAPSHOT_INTERVAL, LARGE_POOL_SNAPSHOT_INTERVAL = 0.5, 60.0
 MEMBERS_PER_TURN = 500
 PROBE_TIMEOUT = 3.0
 """Seconds to wait for a member's response to `probe`."""
+JOIN_HEDGE_DELAY = 1.0
+"""Seconds to wait for a member before also joining the next one."""
 NAME_CONFLICT_TTL = 120.0
 """Seconds to remember another agent that uses this agent's name; every state exchange repeats its claim."""
 
@@ -354,22 +356,29 @@ class Gossip:
         """
         count = 0
         errors, reasons = [], []
-        for address in addresses:
+
+        async def join_member(target: tuple[str, int], name: str) -> None:
+            nonlocal count
             try:
-                targets = await resolve(address, self._settings.port)
-            except OSError as error:
-                errors.append(f"Failed to resolve {address}: {error}")
-                reasons.append(f"{address}: {error}")
-                continue
-            for target in targets:
+                await self._exchange(MemberEndpoint(target, name), join=True)
+                count += 1
+            except _STREAM_ERRORS as error:
+                reason = describe_error(error, target)
+                errors.append(f"Failed to join {target[0]}:{target[1]}: {reason}")
+                place = format_address(*target)
+                reasons.append(f"{place}: {reason.removeprefix(f'dial tcp {place}: ').removeprefix('connect: ')}")
+
+        async with asyncio.TaskGroup() as attempts:
+            for address in addresses:
                 try:
-                    await self._exchange(MemberEndpoint(target, member_name(address)), join=True)
-                    count += 1
-                except _STREAM_ERRORS as error:
-                    reason = describe_error(error, target)
-                    errors.append(f"Failed to join {target[0]}:{target[1]}: {reason}")
-                    place = format_address(*target)
-                    reasons.append(f"{place}: {reason.removeprefix(f'dial tcp {place}: ').removeprefix('connect: ')}")
+                    targets = await resolve(address, self._settings.port)
+                except OSError as error:
+                    errors.append(f"Failed to resolve {address}: {error}")
+                    reasons.append(f"{address}: {error}")
+                    continue
+                for target in targets:
+                    attempt = attempts.create_task(join_member(target, member_name(address)))
+                    await asyncio.wait((attempt,), timeout=JOIN_HEDGE_DELAY)
         if count:
             self.core.on_joined()
             self._flush()

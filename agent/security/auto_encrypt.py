@@ -25,6 +25,7 @@ from agent.security.tls_contexts import (
     rpc_rules,
 )
 from eventloop.backoff import HALF_EITHER_WAY, Backoff
+from eventloop.tasks import Tasks
 from mesh.identity import certificates
 from mesh.naming import AgentIdentity
 from model.codec.wire import Wire
@@ -42,6 +43,8 @@ from rpc.security import Security
 log = logging.getLogger("lictor.agent.auto_encrypt")
 
 CALL_TIMEOUT = 10.0
+HEDGE_DELAY = 2.0
+"""Seconds to wait for a certificate before also asking the next server."""
 MAX_RETRY_INTERVAL = 30.0
 ROOTS_QUERY_TIME = 60.0
 INITIAL_TRUST_DOMAIN = "auto-encrypt.consul"
@@ -99,22 +102,36 @@ async def call_until_reply(
     find_addresses: Callable[[], Awaitable[list[str]]],
     method: str,
     make_args: Callable[[], Wire],
+    hedge_delay: float | None = None,
 ) -> Any:
     """Call a method that needs no client certificate; retries until one of the servers replies.
 
     `find_addresses` returns the addresses, and is called in each round; `make_args` creates the arguments of one call.
+    With `hedge_delay`, the next server is called after that many seconds, even if an earlier one may still reply.
     """
     backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
     context = auto_tls_context(config)
+
+    async def try_server(address: str) -> Any:
+        try:
+            reply = await call_insecure(dialer, address, context, method, make_args(), CALL_TIMEOUT)
+        except (RpcError, OSError) as error:
+            log.warning("%s failed: server=%s error=%s", method, address, error)
+            return None
+        log.info("received a certificate through auto_encrypt: server=%s", address)
+        return reply
+
     while True:
-        for address in dict.fromkeys(await find_addresses()):
-            try:
-                reply = await call_insecure(dialer, address, context, method, make_args(), CALL_TIMEOUT)
-            except (RpcError, OSError) as error:
-                log.warning("%s failed: server=%s error=%s", method, address, error)
-                continue
-            log.info("received a certificate through auto_encrypt: server=%s", address)
-            return reply
+        addresses = list(dict.fromkeys(await find_addresses()))
+        pending: set[asyncio.Task[Any]] = set()
+        async with Tasks() as attempts:
+            while addresses or pending:
+                if addresses:
+                    pending.add(attempts.start(try_server(addresses.pop(0))))
+                done, pending = await asyncio.wait(pending, timeout=hedge_delay, return_when=asyncio.FIRST_COMPLETED)
+                for attempt in done:
+                    if attempt.result() is not None:
+                        return attempt.result()
         await asyncio.sleep(backoff.next_delay())
 
 
@@ -122,18 +139,16 @@ async def request_first_certificate(
     config: Config, dialer: Dialer, token: Callable[[], str], known_servers: KnownServers
 ) -> InitialCertificate:
     """Request a certificate from the servers that the agent joins; `token` returns the agent's token."""
-    key = ""
+    key, request = certificate_request(config, INITIAL_TRUST_DOMAIN)
 
     async def find_addresses() -> list[str]:
         join_addresses = await discover_addresses("LAN", config.retry_join)
         return [*known_servers(), *(find_rpc_address(config, address) for address in join_addresses)]
 
     def make_args() -> CASignRequest:
-        nonlocal key
-        key, request = certificate_request(config, INITIAL_TRUST_DOMAIN)
         return CASignRequest(csr=request, datacenter=config.datacenter, token=token())
 
-    reply = await call_until_reply(dialer, config, find_addresses, "AutoEncrypt.Sign", make_args)
+    reply = await call_until_reply(dialer, config, find_addresses, "AutoEncrypt.Sign", make_args, HEDGE_DELAY)
     assert isinstance(reply, SignedResponse)
     return InitialCertificate(
         key, reply.issued_cert, reply.connect_ca_roots, reply.manual_ca_roots or [], reply.verify_server_hostname

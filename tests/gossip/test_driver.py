@@ -1,6 +1,7 @@
 """Members on real sockets: join, user events, failure, refutation, leave, rejoin."""
 
 import asyncio
+import socket
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -191,3 +192,15 @@ async def test_blocked_udp_is_reported(monkeypatch: pytest.MonkeyPatch, caplog: 
         await until_async(lambda: "Was able to connect to b over TCP but UDP probes failed" in caplog.text)
     finally:
         await asyncio.gather(a.stop(), b.stop())
+
+
+async def test_a_silent_member_does_not_delay_joining_the_next() -> None:
+    first, second = await member("a", 1), await member("b", 2)
+    second.core.timing = replace(FAST, stream_timeout=3600)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        joining = asyncio.create_task(second.join([f"127.0.0.1:{silent.getsockname()[1]}", at(first)]))
+        await until_async(lambda: status(second, "a") is Status.ALIVE)
+        assert not joining.done()
+    assert await joining == 1
+    await first.stop()
+    await second.stop()
