@@ -2,7 +2,7 @@
 
 from agent.http.routing import ApiRequest, HttpError
 from model.errors import InvalidNamespace
-from model.namespaces import check_name, partition_problem
+from model.namespaces import DEFAULT_NAMESPACE, check_name, partition_problem
 
 _IN_NAMESPACES = (
     *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
@@ -73,5 +73,7 @@ def _refuse_like_consul(request: ApiRequest) -> None:
         has_parameter = bool(request.param(name))
         if (not has_parameter and not request.headers.get(header)) or request.path.startswith(ignored):
             continue
+        if request.path == "/v1/txn" and (request.param(name) or request.headers[header]) == DEFAULT_NAMESPACE:
+            continue  # Consul ignores every name here, and so writes to the wrong namespace.
         where = f'query parameter: "{name}"' if has_parameter else f'header: "{header}"'
         raise TenantsDisabled(400, f"Invalid {where} - {feature} are a Consul Enterprise feature")

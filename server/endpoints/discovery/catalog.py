@@ -27,6 +27,7 @@ from model.structs.catalog_rpc import (
     RegisterRequest,
     ServiceSpecificRequest,
 )
+from model.structs.txn import TxnRequest
 from server.endpoints.discovery.catalog_rights import (
     require_check_write,
     require_node_write,
@@ -38,6 +39,7 @@ from server.endpoints.discovery.registration import (
     check_metadata,
     modifies_node,
     place_registration,
+    plan_new_id,
     prepare_registration,
 )
 from server.endpoints.kv.session_checks import require_known_check
@@ -90,6 +92,8 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
     for row in filter(None, (request.service, *(request.checks or ()))):
         store.namespaces.require_writable(row.namespace)
     instances = [Instance(request.node, request.service)] if request.service is not None else []
+    if not request.skip_node_update and (ops := plan_new_id(store, request.node, request.id)):
+        await propose(context, CommandType.TXN, TxnRequest(ops=ops))
     await propose(context, CommandType.REGISTER, request, [*instances, *(request.checks or ())])
     return Empty()
 

@@ -10,10 +10,13 @@ from mesh.services.validation import service_problems
 from model.errors import InvalidNamespace, RpcError
 from model.go.text import go_quote
 from model.go.weak_decode import format_errors
+from model.kinds import SERF_HEALTH
 from model.namespaces import Stored, spelled, stored
 from model.structs.catalog import HealthCheck, HealthCheckDefinition, Node, NodeService, Weights, service_names
 from model.structs.catalog_rpc import RegisterRequest
+from model.structs.txn import TxnNodeOp, TxnOp
 from model.uuids import uuid_problem
+from server.state.store import Store
 
 _ANY_ADDRESS = ("0.0.0.0", "::", "[::]")
 
@@ -102,6 +105,20 @@ def modifies_node(node: Node | None, request: RegisterRequest) -> bool:
         request.tagged_addresses or {},
         request.node_meta or {},
     )
+
+
+def plan_new_id(store: Store, name: str, node_id: str) -> list[TxnOp]:
+    """Return the operations that give a node without an agent an unused ID; none for other nodes and IDs.
+
+    The log lets such a node lose its ID and get one, but not exchange it.
+    """
+    node = store.catalog.node(name)
+    if node is None or not node.id or not node_id or store.catalog.nodes_with_id(node_id):
+        return []
+    if store.catalog.check(name, SERF_HEALTH) is not None:
+        return []
+    steps = (("cas", ""), ("set", node_id))
+    return [TxnOp(node=TxnNodeOp(msgspec.structs.replace(node, id=new_id), verb)) for verb, new_id in steps]
 
 
 def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:

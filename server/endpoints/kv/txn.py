@@ -8,6 +8,7 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import NamespaceNotFound, NamespacesDisabled, RpcError, StaleCommand
+from model.names import NodeName
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import HealthCheck, Node
@@ -34,6 +35,7 @@ from server.endpoints.discovery.registration import (
     check_node,
     place_check,
     place_service,
+    plan_new_id,
     prepare_check,
     prepare_service,
     refuse_peer,
@@ -130,11 +132,11 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         elif verb not in ("get", "get-tree", "get-or-empty"):
             authz.require("key", "write", entry.key)
     elif op.node is not None:
-        if op.node.verb == "get":
-            return op
         node = op.node.node
-        check_node(node.node, node.id)
         refuse_peer(node)
+        if op.node.verb == "get":  # The log would fall back from an unknown ID to the name.
+            return TxnOp(node=TxnNodeOp(Node(id=node.id, node=node.id or node.node), "get"))
+        check_node(node.node, node.id)
         if op.node.verb not in ("set", "cas"):
             # A deletion goes by the name. In the log an ID takes precedence, and its node may have been renamed.
             node = msgspec.structs.replace(node, id="")
@@ -156,10 +158,12 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             existing = store.catalog.within(service.namespace).instance(op.service.node, service.id)
             authz.require("service", "write", (existing.service if existing is not None else service).service)
         return msgspec.structs.replace(op, service=msgspec.structs.replace(op.service, service=service))
-    elif op.check is not None and op.check.verb != "get":
+    elif op.check is not None:
         check = op.check.check
-        require_known_check(context, check)
         refuse_peer(check)
+        if op.check.verb == "get":
+            return op
+        require_known_check(context, check)
         if op.check.verb in ("set", "cas"):
             check = prepare_check(check, check.node)
             if not check.check_id:
@@ -235,13 +239,37 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
             raise StaleCommand("the namespaces have changed in the meantime")
         return TxnResponse(errors=errors)
     author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
-    command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged, namespace="")
+    added = _plan_new_ids(context.fsm.store, ops)
+    command = msgspec.structs.replace(args, ops=added + ops, token="", author=author, judged_at=judged, namespace="")
     result = await propose(context, CommandType.TXN, command, list(_counted_rows(ops)))
     assert isinstance(result, TxnResponse)
+    if added:
+        result = _without_first(result, len(added))
     if result.results and not authz.allows_all:
         seen = [row for row in result.results if _can_read_result(row, authz)]
         return msgspec.structs.replace(result, results=seen)
     return result
+
+
+def _plan_new_ids(store: Store, ops: list[TxnOp]) -> list[TxnOp]:
+    """Return the operations that must precede a transaction whose first use of a node sets another ID."""
+    added: list[TxnOp] = []
+    seen: set[str] = set()
+    for op in (item.node for item in ops if item.node is not None):
+        names = {NodeName(op.node.node), op.node.id.lower()}
+        if op.verb == "set" and (old := store.catalog.node(op.node.node)) and seen.isdisjoint({*names, old.id.lower()}):
+            added += plan_new_id(store, op.node.node, op.node.id)
+        seen |= names
+    return added
+
+
+def _without_first(response: TxnResponse, count: int) -> TxnResponse:
+    """Hide the operations that were put before the caller's, each with one result. Raises StaleCommand."""
+    if not response.errors:
+        return TxnResponse(results=(response.results or [])[count:])
+    if response.errors[0].op_index < count:
+        raise StaleCommand("a node has changed in the meantime")
+    return TxnResponse(errors=[TxnError(op_index=row.op_index - count, what=row.what) for row in response.errors])
 
 
 def _counted_rows(ops: Iterable[TxnOp]) -> Iterator[DirEntry | Instance | HealthCheck]:

@@ -90,3 +90,37 @@ def test_a_check_and_set_compares_the_index_of_the_named_node(server):
         operation = {"Verb": "cas", "Node": {"Node": "after", "ModifyIndex": given, **row}}
         assert server.send("PUT", "txn", [{"Node": operation}]).status == status
         assert (server.get("catalog/node/before") is None) == (status == 200)
+
+
+@pytest.mark.parametrize("path", ["txn", "catalog/register"])
+def test_only_a_node_without_an_agent_can_get_another_id(server, node, path):
+    def write(name):
+        row = {"Node": name, "ID": str(uuid.uuid4()), "Address": "127.0.0.9"}
+        response = server.send("PUT", path, [{"Node": {"Verb": "set", "Node": row}}] if path == "txn" else row)
+        assert response.text.count('"Address"') <= 1
+        return response.status == 200, server.get(f"catalog/node/{name}")["Node"]["ID"] == row["ID"]
+
+    assert [write(node), write(node)] == [(True, True)] * 2
+    assert "web" in server.get(f"catalog/node/{node}")["Services"]
+    assert write(server.settings["node_name"]) == (False, False)
+
+
+def test_a_failed_transaction_keeps_the_id_of_a_node(server, node):
+    first, second = ({"Node": {"Verb": "set", "Node": {"Node": node, "ID": str(uuid.uuid4())}}} for _ in range(2))
+    server.put("txn", [first])
+    before = read_rows(server, node)
+    assert '"OpIndex":1' in server.send("PUT", "txn", [second, {"KV": {"Verb": "get", "Key": "missing"}}]).text
+    assert read_rows(server, node) == before
+
+
+def test_a_read_of_another_id_or_of_a_peer_finds_no_local_row(server, node):
+    for kind, fields in (
+        ("Node", {"ID": str(uuid.uuid4())}),
+        ("Node", {"PeerName": "far"}),
+        ("Check", {"CheckID": "disk", "PeerName": "far"}),
+    ):
+        assert server.send("PUT", "txn", [{kind: {"Verb": "get", kind: {"Node": node, **fields}}}]).status == 409
+
+
+def test_the_default_namespace_and_partition_may_be_named(server):
+    assert server.put("txn?ns=default&partition=default", [{"KV": {"Verb": "set", "Key": "named"}}])["Results"]
