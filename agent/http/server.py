@@ -284,13 +284,10 @@ class HttpServer:
             path = _decode_path(raw_path, self._agent.config.disable_http_unprintable_char_filter)
             redirect = self._find_redirect(path)
         if redirect is not None:
-            location = quote(redirect, _SAFE_IN_PATH, errors="surrogateescape") + (f"?{raw_query}" if raw_query else "")
-            body = f'<a href="{html.escape(location)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
-            content_type = "text/html; charset=utf-8" if body else ""
-            return ApiResponse(body.encode("utf-8", "replace"), 301, content_type, {"Location": location})
+            return _redirect(request, quote(redirect, _SAFE_IN_PATH, errors="surrogateescape"), raw_query)
         route_match = ROUTES.find(path)
         if route_match is None:
-            return self._serve_page(request, path)
+            return self._serve_page(request, path, raw_query)
         if self._blocked and is_blocked(path, self._blocked):
             raise HttpError(403, "Endpoint is blocked by agent configuration")
         route, rest = route_match
@@ -332,19 +329,22 @@ class HttpServer:
             return cleaned
         return None
 
-    def _serve_page(self, request: Incoming, path: str) -> ApiResponse:
+    def _serve_page(self, request: Incoming, path: str, query: str) -> ApiResponse:
+        if (request.method, path) == ("OPTIONS", "*"):
+            return ApiResponse()
         config = self._agent.config
         base = config.ui_path
         if config.ui:
             if path in ("/", base[:-1]) and base != "/":
-                link = f'<a href="{html.escape(base)}">Moved Permanently</a>.\n\n'
-                return ApiResponse(link.encode(), 301, "text/html; charset=utf-8", {"Location": base})
+                return _redirect(request, base, "" if path == "/" else query)
             if path.startswith(base):
-                if request.method not in ("GET", "HEAD"):
+                if request.method not in ("GET", "HEAD", "OPTIONS"):  # HAProxy checks with OPTIONS by default.
                     raise HttpError(405, f"method {request.method} not allowed")
                 directory = config.ui_settings.folder
                 etag = request.headers.get("If-None-Match", "")
                 page = serve_file(path[len(base) :], base, etag, directory, config.datacenter, self.has_namespaces)
+                if page.status == 301:
+                    return _redirect(request, page.headers["Location"], query)
                 configured = {name.lower() for name in self._headers}
                 headers = {name: value for name, value in page.headers.items() if name.lower() not in configured}
                 return ApiResponse(page.body, page.status, page.content_type, headers)
@@ -367,6 +367,7 @@ _META_ON_ERRORS = (
     "/v1/connect/intentions",
     "/v1/connect/ca/roots",
     "/v1/discovery-chain/",
+    "/v1/internal/federation-state",
     "/v1/internal/ui/",
     "/v1/acl/",
     "/v1/operator/usage",
@@ -378,6 +379,13 @@ FAILED_READ = {
     "X-Consul-Query-Backend": "blocking-query",
 }
 """The headers that Consul sends when a read in these families fails."""
+
+
+def _redirect(request: Incoming, path: str, query: str) -> ApiResponse:
+    location = f"{path}?{query}" if query else path
+    body = f'<a href="{html.escape(location)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
+    content_type = "text/html; charset=utf-8" if body else ""
+    return ApiResponse(body.encode("utf-8", "replace"), 301, content_type, {"Location": location})
 
 
 def _size_of(response: Outgoing) -> int:

@@ -66,7 +66,7 @@ def read(request: ApiRequest) -> ReadPlan:
     """One key, all keys below a prefix (`?recurse`), or their names (`?keys`)."""
     key = request.rest
     if request.has("keys"):
-        separator = request.param("separator") or request.param("seperator")
+        separator = request.param("separator", request.param("seperator"))
         list_args = KeyListRequest(prefix=key, seperator=separator, **request.query_options())
         return ReadPlan("KVS.ListKeys", list_args, lambda reply: _compose_keys(request, reply))
     options = request.query_options()
@@ -112,9 +112,9 @@ async def write(request: ApiRequest) -> bool:
     if "cas" in params:
         op, index = "cas", parse_unsigned(request.param("cas"))
     elif "acquire" in params:
-        op, session = "lock", request.param("acquire")
+        op, session = "lock", request.param("acquire").lower()
     elif "release" in params:
-        op, session = "unlock", request.param("release")
+        op, session = "unlock", request.param("release").lower()
     ttl = _parse_ttl(request.param("ttl")) if "ttl" in params else 0
     value = await request.raw_body(request.agent.config.kv_max_value_size)
     named = unresolved(request.namespace)

@@ -86,11 +86,15 @@ def _with_default_checks(session: Session, given: set[str]) -> Session:
     return session
 
 
+def _session_id(request: ApiRequest) -> str:
+    """Return the ID in the path as it is stored; some libraries write UUIDs in upper case."""
+    return request.require_rest("session").lower()
+
+
 @route("PUT", "/v1/session/destroy/", Operation("{id}", WRITE, answer=bool), prefix=True)
 async def destroy(request: ApiRequest) -> bool:
     """End a session."""
-    request.require_rest("session")
-    session = Session(id=request.rest, namespace=unresolved(request.namespace))
+    session = Session(id=_session_id(request), namespace=unresolved(request.namespace))
     await request.call("Session.Apply", SessionRequest(op="destroy", session=session, datacenter=request.datacenter))
     return True
 
@@ -103,8 +107,9 @@ async def destroy(request: ApiRequest) -> bool:
 )
 async def renew(request: ApiRequest) -> ApiResponse:
     """Renew a session."""
-    request.require_rest("session")
-    args = SessionSpecificRequest(session_id=request.rest, datacenter=request.datacenter, namespace=request.namespace)
+    args = SessionSpecificRequest(
+        session_id=_session_id(request), datacenter=request.datacenter, namespace=request.namespace
+    )
     reply = await request.call("Session.Renew", args)
     if not reply.sessions:
         raise HttpError(404, f"Session id '{request.rest}' not found")
@@ -114,8 +119,7 @@ async def renew(request: ApiRequest) -> ApiResponse:
 @route("GET", "/v1/session/info/", Operation("{id}", READ, answer=list[Session]), prefix=True)
 async def info(request: ApiRequest) -> ApiResponse:
     """One session."""
-    request.require_rest("session")
-    args = SessionSpecificRequest(session_id=request.rest, **request.query_options())
+    args = SessionSpecificRequest(session_id=_session_id(request), **request.query_options())
     return await request.answer(
         "Session.Get", args, lambda reply: request.json(reply.sessions or [], reply, consistency=False)
     )

@@ -144,7 +144,7 @@ def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
         raise JsonError(problem)
     named = unresolved(namespace)
     entry = DirEntry(
-        key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index, namespace=named
+        key=op.key, value=op.value, flags=op.flags, session=op.session.lower(), modify_index=op.index, namespace=named
     )
     return TxnKVOp(verb=op.verb, dir_ent=entry)
 

@@ -28,7 +28,7 @@ _IN_MEMORY = 4 << 20
 
 
 def _snapshot_request(request: ApiRequest, operation: int) -> SnapshotRequest:
-    stale = bool(request.consistency()["allow_stale"])
+    stale = request.has("stale") or (request.has("max_stale") and bool(request.consistency()["allow_stale"]))
     return SnapshotRequest(allow_stale=stale, datacenter=request.datacenter, op=operation, token=request.token)
 
 

@@ -73,7 +73,8 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
     pairs = [(name, value) for name, values in request.params.items() for value in values if name != "token"]
     dropped = _DROPPED_HEADERS | _AGENT_HEADERS | {name.lower() for name, _ in proxy.add_headers}
     headers = [(name, value) for name, value in request.headers.items() if name.lower() not in dropped]
-    backend_request = Request("GET", f"{url}?{urlencode(pairs)}" if pairs else url, [*headers, *proxy.add_headers])
+    url += f"?{urlencode(pairs, errors='surrogateescape')}" if pairs else ""
+    backend_request = Request("GET", url, _with_client([*headers, *proxy.add_headers], request.remote))
     backend = AsyncExitStack()
     try:
         async with asyncio.timeout(TIMEOUT):
@@ -81,6 +82,15 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
     except (ExchangeError, TimeoutError):
         return ApiResponse(b"", 502)
     return _forward_response(backend, response)
+
+
+def _with_client(headers: list[tuple[str, str]], address: str) -> list[tuple[str, str]]:
+    """Return headers whose `X-Forwarded-For` ends with the client's address, if it has one."""
+    if not address:
+        return headers
+    earlier = [value for name, value in headers if name.lower() == "x-forwarded-for"]
+    others = [(name, value) for name, value in headers if name.lower() != "x-forwarded-for"]
+    return [*others, ("X-Forwarded-For", ", ".join([*earlier, address]))]
 
 
 def _forward_response(backend: AsyncExitStack, response: Response) -> ApiResponse:
