@@ -35,8 +35,10 @@ async def connection_target(host: str, port: int, source: tuple[str, int] | None
     The loop would try the addresses in sequence, each until the system's timeout. `source` is the local
     address to connect from. Raises OSError.
     """
-    if not _is_address(host):
+    if host == "::" or not _is_address(host):
         addresses = await resolve_host(host, port)
+        if host == "::":  # It means this host, which may lack IPv6.
+            addresses += await resolve_host("127.0.0.1", port)
         if len(addresses) > 1:
             local = await resolve_host(*source) if source is not None else None
             connection = await start_connection(

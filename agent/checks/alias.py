@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol
 from agent.checks.probe import Result
 from agent.config.definitions.checks import is_alias
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH, WARNING
+from model.names import SERVERS_SERVICE
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
@@ -64,6 +65,8 @@ def service_not_found(check: CheckType) -> Result:
 
 def is_local(check: CheckType, context: AliasContext) -> bool:
     """Return whether an alias refers to this agent."""
+    if check.alias_node and check.alias_service == SERVERS_SERVICE:
+        return False  # Only the catalog has it.
     return not check.alias_node or check.alias_node.lower() in (name.lower() for name in context.nodes)
 
 
@@ -126,11 +129,11 @@ def _create_poll(
     check_id: ScopedID, check: CheckType, context: AliasContext, position: int, update: Callable[[_RemoteResult], None]
 ) -> LongPoll[None]:
     """Create the long poll for the token at a position."""
-    failures = 0
+    failures, node_name = 0, check.alias_node
 
-    def request() -> NodeSpecificRequest:
+    def request(node: str = "") -> NodeSpecificRequest:
         return NodeSpecificRequest(
-            node=check.alias_node,
+            node=node or node_name,
             datacenter=context.datacenter,
             allow_stale=True,
             namespace=check_id.namespace,
@@ -138,10 +141,13 @@ def _create_poll(
         )
 
     async def evaluate(reply: IndexedHealthChecks) -> None:
-        nonlocal failures
-        services_reply = await context.caller.call("Catalog.NodeServiceList", request())
+        nonlocal failures, node_name
+        services = (await context.caller.call("Catalog.NodeServiceList", request(check.alias_node))).node_services
         failures = 0
-        update(_evaluate_remote(check_id, check, reply.health_checks or [], services_reply.node_services))
+        if services.node is not None and services.node.node != node_name:
+            node_name = services.node.node  # The alias may have the node's ID, but checks are listed only by its name.
+            reply = await context.caller.call("Health.NodeChecks", request())
+        update(_evaluate_remote(check_id, check, reply.health_checks or [], services))
 
     def on_error(error: Exception) -> None:
         nonlocal failures

@@ -4,7 +4,7 @@ import asyncio
 import os
 import shlex
 import ssl
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -138,11 +138,12 @@ class _Engine:
                 if response.status not in (101, 200):
                     raise DockerError(f"{failure} with status {response.status}: {await _read_beginning(response)}")
                 received = 0
-                async for chunk in response.iter_chunks():
-                    output.write(frames.feed(chunk))
-                    received += len(chunk)
-                    if received > MAX_OUTPUT:
-                        raise DockerError(f"{failure}: the program printed more than {MAX_OUTPUT} bytes")
+                with suppress(ExchangeError):  # The engine may end the output with a reset. The exit code decides.
+                    async for chunk in response.iter_chunks():
+                        output.write(frames.feed(chunk))
+                        received += len(chunk)
+                        if received > MAX_OUTPUT:
+                            raise DockerError(f"{failure}: the program printed more than {MAX_OUTPUT} bytes")
         except ExchangeError as error:
             raise DockerError(f"{failure}: {error}") from None
 

@@ -30,6 +30,7 @@ from rpc.grpc.frames import GracefulGoAwayFilter
 SERVING = 1
 _SERVING_STATUSES = {0: "UNKNOWN", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
 MAX_MESSAGE = 65536
+_MAX_TIMEOUT_VALUE = 99_999_999
 _STATUS_NAMES = (
     *("OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound", "AlreadyExists"),
     *("PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted", "OutOfRange", "Unimplemented"),
@@ -69,8 +70,11 @@ def format_status(code: int, description: str) -> str:
 class HealthCall:
     """One call of `Health/Check`. Sans-IO; `problem` is "" once the server has reported SERVING."""
 
-    def __init__(self, authority: str, service: str, secure: bool, seconds: float) -> None:
-        self._connection = create_http2_client("utf-8")
+    def __init__(self, address: str, service: str, secure: bool, seconds: float, server_name: str = "") -> None:
+        # An unusual header must not make a healthy service critical.
+        self._connection = create_http2_client("latin-1")
+        self._connection.config.validate_inbound_headers = False
+        authority = server_name or (f"localhost{address}" if address.startswith(":") else address)
         self._headers = [
             (":method", "POST"),
             (":scheme", "https" if secure else "http"),
@@ -79,11 +83,11 @@ class HealthCall:
             ("content-type", "application/grpc"),
             ("user-agent", USER_AGENT),
             ("te", "trailers"),
-            ("grpc-timeout", f"{max(1, round(seconds * 1000))}m"),
+            ("grpc-timeout", f"{min(max(1, round(seconds * 1000)), _MAX_TIMEOUT_VALUE)}m"),
         ]
         self._gentle_end = GracefulGoAwayFilter(1)
         self._service = service
-        self._target = f"{authority}/{service}" if service else authority
+        self._target = f"{address}/{service}" if service else address
         self._response = bytearray()
         self._response_headers: dict[str, str] = {}
         self.is_finished = False
@@ -102,7 +106,7 @@ class HealthCall:
         try:
             for event in self._connection.receive_data(self._gentle_end.filter_frames(data)):
                 self._handle_event(event)
-        except (ProtocolError, UnicodeDecodeError) as error:
+        except ProtocolError as error:
             self.connection_lost(f"error reading from server: http2: {error}")
         return self._connection.data_to_send()
 
@@ -137,8 +141,8 @@ class HealthCall:
             self._response_headers.get("content-type", ""),
         )
         code = self._response_headers.get("grpc-status", "")
-        if not code.isdigit():
-            number = int(http_status) if http_status.isdigit() else 0
+        if not code.isdecimal():
+            number = int(http_status) if http_status.isdecimal() else 0
             if number == 200:
                 return format_status(2, f'received unexpected content-type "{content_type}"')
             phrase = HTTPStatus(number).phrase if number in set(HTTPStatus) else ""
@@ -159,7 +163,8 @@ async def probe_grpc(check: CheckType, tools: ProbeContext) -> Result:
     """Run a gRPC check once; the part of the target after the first `/` is the name of the service."""
     address, _, service = check.grpc.partition("/")
     seconds = probe_timeout(check)
-    call = HealthCall(address, service, check.grpc_use_tls, seconds)
+    server_name = tools.server_name(check, "") if check.grpc_use_tls else ""
+    call = HealthCall(address, service, check.grpc_use_tls, seconds, server_name)
     try:
         context, name = None, ""
         if check.grpc_use_tls:

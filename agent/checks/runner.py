@@ -38,7 +38,7 @@ INITIAL_RATE = 10.0
 EAGER_INTERVAL = 1.0
 MAX_EAGER_RUNS = 600
 """Seconds between the runs of an eager check until it first passes, and the maximum number of such runs."""
-ALIAS_REFRESH_INTERVAL = 300.0
+ALIAS_REFRESH_INTERVAL = 60.0
 """Seconds after which a local alias is evaluated again without a change."""
 
 OnResult = Callable[[ScopedID, str, str], None]

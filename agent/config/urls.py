@@ -20,4 +20,4 @@ def redact_password(url: str) -> str:
 
 def fill_empty_host(url: str) -> str:
     """Return a URL such as `http://:8080/`, which means this host, with the loopback address."""
-    return re.sub(r"^\w+://(?=:\d+(?:[/?]|$))", r"\g<0>127.0.0.1", url)
+    return re.sub(r"^\w+://(?:[^/?#]*@)?(?=:\d+(?:[/?]|$))", r"\g<0>127.0.0.1", url)

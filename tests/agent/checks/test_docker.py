@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -79,3 +80,20 @@ def test_frames_are_parsed_however_the_stream_is_split(frames: list[tuple[int, b
         found += taking.feed(stream[at : at + size])
         at += size
     assert found == b"".join(data for _, data in frames)
+
+
+async def test_the_exit_code_decides_after_a_broken_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    responses = [
+        b'HTTP/1.1 201 Created\r\n\r\n{"Id": "1"}',
+        b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n\1\0\0\0\0\0\0\2ok",
+        b'HTTP/1.1 200 OK\r\n\r\n{"ExitCode": 0}',
+    ]
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(65536)
+        writer.write(responses.pop(0))
+        writer.close()
+
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path / 'docker.sock'}")
+    async with await asyncio.start_unix_server(respond, tmp_path / "docker.sock"):
+        assert await probe_docker(a_check(DockerContainerID="web", Args=["true"]), ProbeContext()) == ("passing", "ok")

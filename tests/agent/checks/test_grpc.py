@@ -225,3 +225,26 @@ def test_arbitrary_server_bytes_raise_no_unexpected_error(data: bytes) -> None:
         exchange.connection_lost("EOF")
         assert exchange.is_finished
         assert exchange.problem
+
+
+@pytest.mark.parametrize(
+    ("address", "name", "authority"), [("a:1", "", b"a:1"), (":1", "", b"localhost:1"), ("a:1", "db.test", b"db.test")]
+)
+def test_a_request_names_its_server_and_has_a_valid_timeout(address: str, name: str, authority: bytes) -> None:
+    events = H2Connection(H2Configuration(client_side=False)).receive_data(
+        HealthCall(address, "", True, 1e6, name).start()
+    )
+    headers = next(dict(event.headers) for event in events if isinstance(event, RequestReceived))
+    assert (headers[b":authority"], headers[b"grpc-timeout"]) == (authority, b"99999999m")
+
+
+def test_unusual_headers_do_not_fail_a_call() -> None:
+    call = HealthCall("a:1", "", False, 1.0)
+    server = H2Connection(H2Configuration(False, validate_outbound_headers=False, normalize_outbound_headers=False))
+    server.initiate_connection()
+    server.receive_data(call.start())
+    server.send_headers(1, [(b":status", b"200"), (b"connection", b"keep-alive"), (b"server", b"caf\xe9 ")])
+    server.send_data(1, b"\0\0\0\0\2\x08\1")
+    server.send_headers(1, [("grpc-status", "0")], end_stream=True)
+    call.receive(server.data_to_send())
+    assert call.problem == ""

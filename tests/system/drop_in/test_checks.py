@@ -154,3 +154,29 @@ def test_an_update_may_have_output_that_is_not_utf8(agent):
     agent.put("agent/check/register", {"Name": "latin", "TTL": "1h"})
     agent.put("agent/check/update/latin", b'{"Status": "passing", "Output": "caf\xe9"}')
     assert agent.get("agent/checks")["latin"]["Output"] == "caf\ufffd"
+
+
+def test_the_unspecified_ipv6_address_also_means_ipv4(agent):
+    with serve() as web:
+        assert first_result(agent, TCP=f"[::]:{web.server_port}")[0] == "passing"
+
+
+def test_a_url_may_have_a_password_and_no_host(agent):
+    with serve() as web:
+        assert first_result(agent, HTTP=f"http://user:secret@:{web.server_port}")[0] == "passing"
+
+
+def test_an_alias_finds_the_service_of_its_own_server(agent):
+    check = {"Name": "own-server", "AliasNode": agent.settings["node_name"], "AliasService": "consul"}
+    agent.put("agent/check/register", check)
+    agent.until(lambda: result_of(agent, "own-server")[1])
+    assert "could not be found" not in result_of(agent, "own-server")[1]
+
+
+def test_an_alias_follows_a_node_by_its_id(lictor_only, agent):
+    node = {"Node": "by-id", "ID": str(uuid.uuid4()), "Address": "127.0.0.1"}
+    agent.put("catalog/register", {**node, "Check": {"Name": "disk", "Status": "warning"}})
+    agent.put("agent/check/register", {"Name": "by-id", "AliasNode": node["ID"]})
+    agent.until(lambda: result_of(agent, "by-id")[0] == "warning")
+    agent.put("catalog/register", {**node, "Check": {"Name": "disk", "Status": "passing"}})
+    agent.until(lambda: result_of(agent, "by-id")[0] == "passing")
