@@ -98,7 +98,7 @@ def check_service(prefix: str, raw: dict[str, Any]) -> None:
         definition = files.parse_service(raw)
         if not definition.name:
             definition = msgspec.structs.replace(definition, name="nameless")
-        expand(definition, "node", scripts_allowed=True, free_port=lambda _: 1)
+        expand(definition, "node", scripts_allowed=True, free_port=lambda *_: 1)
     except (JsonError, DefinitionError) as error:
         raise ConfigError(f"{prefix}: {_explain(error)}") from None
 
@@ -129,7 +129,7 @@ def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool])
     if not config.enable_local_script_checks and any(map(files.find_on_demand, config.services)):
         raise DefinitionError("on_demand runs commands; to allow that, set enable_local_script_checks = true")
     for definition in services:
-        parts = expand(definition, config.node_name, True, lambda _: config.ports.sidecar_min_port)
+        parts = expand(definition, config.node_name, True, lambda *_: config.ports.sidecar_min_port)
         _check_scripts(config, *(check for part in parts for _, check in part.checks))
         service_ids.update(service_key(part.service) for part in parts)
     checks = [files.parse_check(raw) for raw in config.checks]

@@ -302,8 +302,8 @@ class Registrations:
         definitions = parse_definitions(config, (local.services.keys() - local.services_from_files).__contains__)
         change = Change(from_files=True)
 
-        def allocate_port(service_id: ScopedID) -> int:
-            return self.allocate_sidecar_port(service_id, (service for service, _ in change.services.values()))
+        def allocate_port(service_id: ScopedID, planned: Iterable[NodeService]) -> int:
+            return self.allocate_sidecar_port(service_id, [*planned, *(row for row, _ in change.services.values())])
 
         for definition in definitions.services:
             parts = expand(definition, config.node_name, config.enable_local_script_checks, allocate_port)

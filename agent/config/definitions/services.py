@@ -3,7 +3,6 @@
 `expand` returns the services and checks of a definition; errors have Consul's texts.
 """
 
-import ipaddress
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
@@ -19,7 +18,7 @@ from mesh.snapshot.settings import find_bind_address
 from model.errors import InvalidNamespace
 from model.go.durations import SECOND
 from model.go.errors import format_address
-from model.go.ip import is_unspecified
+from model.go.ip import is_unspecified, parse_ip
 from model.go.weak_decode import format_errors
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
 from model.namespaces import NAMESPACES_IN_JSON, Stored, check_name, spelled, stored
@@ -37,6 +36,8 @@ from model.structs.catalog import (
 )
 
 _EMPTY_CHECK = CheckType()
+PortAllocator = Callable[[ScopedID, Iterable[NodeService]], int]
+"""Returns a port for a sidecar, or raises. It also gets services that are not registered yet, whose ports are taken."""
 
 
 class DefinitionError(ValueError):
@@ -121,11 +122,8 @@ def validate_families(tagged: Mapping[str, ServiceAddress]) -> None:
 
 def _family_of(address: str) -> str:
     """Return "ipv4" or "ipv6"; "" for a host name."""
-    try:
-        ip = ipaddress.ip_address(address)
-    except ValueError:
-        return ""
-    return "ipv6" if ip.version == 6 and ip.ipv4_mapped is None else "ipv4"
+    ip = parse_ip(address)
+    return f"ipv{ip.version}" if ip is not None else ""
 
 
 def validate_statuses(checks: Iterable[CheckType]) -> None:
@@ -162,7 +160,7 @@ def create_service_row(definition: ServiceDefinition) -> NodeService:
         tags=list(definition.tags or ()),
         address=definition.address,
         tagged_addresses=_tagged_addresses(definition) or None,
-        meta=dict(definition.meta) if definition.meta else None,
+        meta=dict(definition.meta) if definition.meta is not None else None,
         port=definition.port,
         ports=definition.ports,
         socket_path=definition.socket_path,
@@ -234,8 +232,8 @@ def create_checks(
 
 
 def is_empty(check: CheckType) -> bool:
-    """Return whether a check stanza is empty."""
-    return check == _EMPTY_CHECK
+    """Return whether a check stanza is empty. Some clients send every field, with its zero value."""
+    return msgspec.structs.replace(check, h2ping_use_tls=True, script_args=check.script_args or None) == _EMPTY_CHECK
 
 
 def list_checks(definition: ServiceDefinition) -> list[CheckType]:
@@ -244,12 +242,9 @@ def list_checks(definition: ServiceDefinition) -> list[CheckType]:
 
 
 def expand(
-    definition: ServiceDefinition, node: str, scripts_allowed: bool, free_port: Callable[[ScopedID], int]
+    definition: ServiceDefinition, node: str, scripts_allowed: bool, free_port: PortAllocator
 ) -> list[ExpandedService]:
-    """Return a service and, if it is defined, its sidecar. `free_port(id)` returns a port for a sidecar, or raises.
-
-    Raises DefinitionError.
-    """
+    """Return a service and, if it is defined, its sidecar. Raises DefinitionError."""
     sidecar = definition.connect.sidecar_service if definition.connect else None
     if sidecar is not None:
         _raise_problems(_sidecar_problems(definition, sidecar))
@@ -282,10 +277,10 @@ def _create_sidecar(
     sidecar: ServiceDefinition,
     node: str,
     scripts_allowed: bool,
-    free_port: Callable[[ScopedID], int],
+    free_port: PortAllocator,
 ) -> ExpandedService:
     sidecar_id = f"{service.id}-sidecar-proxy"
-    port = sidecar.port if sidecar.port > 0 else free_port(ScopedID(sidecar_id, service.namespace))
+    port = sidecar.port if sidecar.port > 0 else free_port(ScopedID(sidecar_id, service.namespace), [service])
     configured_proxy = _with_local_target(sidecar.proxy or ConnectProxyConfig(), service)
     proxy = msgspec.structs.replace(
         configured_proxy,
@@ -301,7 +296,7 @@ def _create_sidecar(
         port=port,
         address=sidecar.address or definition.address,
         tags=sidecar.tags if sidecar.tags else definition.tags,
-        meta=sidecar.meta if sidecar.meta else definition.meta,
+        meta=sidecar.meta or definition.meta or sidecar.meta,
         locality=sidecar.locality or definition.locality,
         proxy=proxy,
         connect=None,
@@ -320,7 +315,7 @@ def _create_sidecar(
 
 def _with_local_target(proxy: ConnectProxyConfig, service: NodeService) -> ConnectProxyConfig:
     """Complete where a sidecar reaches its service, unless its definition says all of that."""
-    if proxy.local_service_socket_path or (proxy.local_service_address and proxy.local_service_port):
+    if proxy.local_service_socket_path or (proxy.local_service_address and proxy.local_service_port > 0):
         return proxy
     if service.socket_path:
         return msgspec.structs.replace(
@@ -329,7 +324,7 @@ def _with_local_target(proxy: ConnectProxyConfig, service: NodeService) -> Conne
     return msgspec.structs.replace(
         proxy,
         local_service_address=proxy.local_service_address or "127.0.0.1",
-        local_service_port=proxy.local_service_port or service.port,
+        local_service_port=max(proxy.local_service_port, 0) or service.port,
     )
 
 

@@ -45,7 +45,7 @@ def shown_service(service: NodeService, datacenter: str) -> dict[str, Any]:
     body |= namespace_fields(service.namespace)
     body["Datacenter"] = datacenter
     if service.locality is not None:
-        body["Locality"] = to_json(service.locality)
+        body["Locality"] = {"Region": service.locality.region, "Zone": service.locality.zone}
     return body
 
 

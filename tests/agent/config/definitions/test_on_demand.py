@@ -31,7 +31,7 @@ def test_a_unit_is_started_and_stopped_by_systemctl():
 def test_the_service_and_its_sidecar_name_the_wake_timeout_in_any_spelling(tmp_path, sidecar):
     rest = f"port = 80  connect {{ sidecar_service {{ {sidecar} }} }}"
     definition = read(tmp_path, 'OnDemand { Unit = "r"  WakeTimeout = "1500ms" }', rest)
-    assert [part.service.meta["lictor-wake-timeout"] for part in expand(definition, "n", True, lambda _: 1)] == [
+    assert [part.service.meta["lictor-wake-timeout"] for part in expand(definition, "n", True, lambda *_: 1)] == [
         "2"
     ] * 2
 

@@ -14,7 +14,7 @@ from model.structs.catalog import CheckType, NodeService, ServiceDefinition
 
 def register(**raw: Any) -> list[ExpandedService]:
     definition = from_json(ServiceDefinition, raw, style="agent")
-    return expand(definition, "node1", scripts_allowed=False, free_port=lambda _: 21000)
+    return expand(definition, "node1", scripts_allowed=False, free_port=lambda *_: 21000)
 
 
 def refused(**raw: Any) -> str:
