@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from agent.config.definitions.checks import is_alias
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
@@ -102,6 +103,11 @@ class LocalState:
         """The services defined by configuration files."""
         self.checks_from_files: set[ScopedID] = set()
         self._changes = PendingChanges()
+        self._removed_services: set[ScopedID] = set()
+        self._removed_checks: dict[ScopedID, ScopedID] = {}
+        """Removals that the catalog has not confirmed; checks with their services. A comparison may miss them, since
+        the agent's token needs no permission to read services.
+        """
         self._needs_full_sync = True
         """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
@@ -172,6 +178,7 @@ class LocalState:
         if is_changed or service_id in self._postponed:
             self._changes.mark_service(service_id)
         self.registered[service_id], self.services[service_id] = service, effective
+        self._removed_services.discard(service_id)
         _store_token(self._service_tokens, service_id, token)
         if previous is not None and (previous.service, previous.tags) != (service.service, service.tags):
             for check in self.checks_of(service_id):
@@ -192,6 +199,7 @@ class LocalState:
         self._postponed.discard(service_id)
         self._drop_holds(service_id)
         self._changes.mark_service_removed(service_id)
+        self._removed_services.add(service_id)
         self._notify_change(service_id)
 
     def find_effective(self, proxy_id: ScopedID) -> EffectiveProxy | None:
@@ -268,6 +276,7 @@ class LocalState:
         if self.checks.get(check_id) != check or self._check_tokens.get(check_id, "") != token:
             self._changes.mark_check(check_id)
         self.checks[check_id] = check
+        self._removed_checks.pop(check_id, None)
         if definition is not None:
             self.definitions[check_id] = definition
         _store_token(self._check_tokens, check_id, token)
@@ -287,6 +296,7 @@ class LocalState:
         self.definitions.pop(check_id, None)
         self._check_tokens.pop(check_id, None)
         self._changes.mark_check_removed(check_id, owner_key(check))
+        self._removed_checks[check_id] = owner_key(check)
         self._cancel_output_timer(check_id)
         self._notify_change(owner_key(check))
 
@@ -306,6 +316,8 @@ class LocalState:
             self._notify_change(owner_key(check))
         elif self.output_interval <= 0 or (status != PASSING and not check.output):
             self._sync_output(check_id)
+            if not is_alias(self.definitions.get(check_id) or CheckType()):  # Two aliases would wake each other.
+                self._revisions.advance()
         elif check_id not in self._output_timers:
             seconds = self.output_interval * (0.5 + random.random())
             loop = asyncio.get_running_loop()
@@ -460,25 +472,37 @@ class LocalState:
 
     async def sync_changes(self) -> None:
         """Send the recorded changes, without reading the catalog. Raises RpcError."""
+        if any(map(self._has_catalog_tags, self._changes.services)):
+            await self.sync()
+        else:
+            await self._send_changes()
+
+    def _has_catalog_tags(self, key: ScopedID) -> bool:
+        """Return whether the catalog is authoritative for a service's tags, and must be read before it is written."""
+        return key in self.services and self.services[key].enable_tag_override and key not in self._recently_registered
+
+    async def _send_changes(self) -> None:
         changes, self._changes = self._changes, PendingChanges()
-        changed = [key for key in changes.services if key in self.services and key not in self._recently_registered]
-        if any(self.services[key].enable_tag_override for key in changed):
-            await self.sync()  # The catalog is authoritative for their tags.
-            return
         attempt = SyncAttempt(self._postponed, self.failures)
         covered_checks = {
             check for check, service in changes.removed_checks.items() if service in changes.removed_services
         }
         await self._deregister_all(attempt, changes.removed_services, changes.removed_checks.keys() - covered_checks)
-        await self._register_all(attempt, changes.services, changes.checks, False)
+        services = [key for key in changes.services if not self._has_catalog_tags(key)]
+        await self._register_all(attempt, services, changes.checks, False)
         attempt.finish()
 
     async def sync(self) -> None:
         """Compare with the catalog once and repair the differences. Raises RpcError."""
         for prepare in self.before_full_sync:
             await prepare()
-        self._changes, self._needs_full_sync = PendingChanges(), False
-        rows = await self._catalog.read(self.node, self._tokens.agent)
+        self._needs_full_sync = False
+        try:
+            rows = await self._catalog.read(self.node, self._tokens.agent)
+        except AccessDenied:
+            await self._send_changes()  # They have tokens of their own, and a failed service must not look healthy.
+            raise
+        self._changes = PendingChanges()
         self._has_compared_namespaces = rows.has_namespaces
         self.services.update(adopt_catalog_tags(self.services, rows.services, self._recently_registered))
         for callback in self.on_catalog_read:
@@ -496,7 +520,12 @@ class LocalState:
             )
         )
         attempt = SyncAttempt(self._postponed, self.failures)
-        await self._deregister_all(attempt, diff.deregister_services, diff.deregister_checks)
+        removed_checks = (key for key, owner in self._removed_checks.items() if owner not in self._removed_services)
+        await self._deregister_all(
+            attempt,
+            sorted({*diff.deregister_services, *self._removed_services}),
+            sorted({*diff.deregister_checks, *removed_checks}),
+        )
         if diff.node and not diff.register_services and not diff.register_checks:
             await attempt.attempt(f"node={self.node.node}", self._register_node)
         services = dict.fromkeys([*diff.register_services, *filter(self._postponed.__contains__, self.services)])
@@ -509,14 +538,24 @@ class LocalState:
     ) -> None:
         """Deregister services, then checks."""
         for kind, ids in (("service", services), ("check", checks)):
-            deregister = partial(self._catalog.deregister, self.node, self._tokens.agent)
-            calls = [partial(deregister, key.namespace, **{f"{kind}_id": key.id}) for key in ids]
             await gather_limited(
                 [
-                    attempt.attempt(f"{kind}={identifier}", call, action="deregistration")
-                    for identifier, call in zip(ids, calls, strict=True)
+                    attempt.attempt(f"{kind}={key}", partial(self._deregister, kind, key), action="deregistration")
+                    for key in ids
                 ]
             )
+
+    async def _deregister(self, kind: str, key: ScopedID) -> None:
+        try:
+            await self._catalog.deregister(self.node, self._tokens.agent, key.namespace, **{f"{kind}_id": key.id})
+        except RpcError as error:
+            if f"Unknown {kind} ID" not in error.text:  # It is gone, and the token may not write the node.
+                raise
+        if kind == "service":
+            self._removed_services.discard(key)
+            self._removed_checks = {check: owner for check, owner in self._removed_checks.items() if owner != key}
+        else:
+            self._removed_checks.pop(key, None)
 
     async def _register_all(
         self,
