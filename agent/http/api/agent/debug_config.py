@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from agent.clouds.auto_join import is_provider_query, parse_query
 from agent.config.settings import Config, TlsInterface
 from agent.config.stanzas.ca import hide_secrets
 from agent.config.urls import strip_credentials
@@ -50,7 +51,7 @@ def _addresses(config: Config) -> dict[str, Any]:
         "AdvertiseAddrWAN": advertise_wan,
         "BindAddr": bind,
         "ClientAddrs": config.client_addrs,
-        "DNSAddrs": [_format_url(host, ports.dns, net) for host in config.dns_addrs for net in ("tcp", "udp")],
+        "DNSAddrs": [*_list_urls(config.dns_addrs, ports.dns), *_list_urls(config.dns_addrs, ports.dns, "udp")],
         "DNSPort": ports.dns,
         "GRPCAddrs": _list_urls(config.grpc_addrs, ports.grpc),
         "GRPCPort": ports.grpc,
@@ -159,7 +160,7 @@ def _cluster(config: Config, node_id: str) -> dict[str, Any]:
         "NodeName": config.node_name,
         "PidFile": config.pid_file,
         "PrimaryDatacenter": config.primary_datacenter or config.datacenter,
-        "PrimaryGateways": gossip.primary_gateways,
+        "PrimaryGateways": [_hide_credentials(entry) for entry in gossip.primary_gateways],
         "PrimaryGatewaysInterval": _duration(gossip.primary_gateways_interval),
         "RPCProtocol": config.protocol,
         "RaftProtocol": config.raft_protocol,
@@ -169,10 +170,10 @@ def _cluster(config: Config, node_id: str) -> dict[str, Any]:
         "RejoinAfterLeave": gossip.lan.rejoin_after_leave,
         "RetryJoinIntervalLAN": _duration(config.retry_interval),
         "RetryJoinIntervalWAN": _duration(gossip.retry_interval_wan),
-        "RetryJoinLAN": config.retry_join,
+        "RetryJoinLAN": [_hide_credentials(entry) for entry in config.retry_join],
         "RetryJoinMaxAttemptsLAN": config.retry_max,
         "RetryJoinMaxAttemptsWAN": gossip.retry_max_wan,
-        "RetryJoinWAN": gossip.retry_join_wan,
+        "RetryJoinWAN": [_hide_credentials(entry) for entry in gossip.retry_join_wan],
         "ServerMode": config.server,
         "ServerRejoinAgeMax": _duration(config.server_rejoin_age_max),
         "SkipLeaveOnInt": config.skip_leave_on_interrupt,
@@ -373,6 +374,13 @@ def without_secrets(value: Any) -> Any:
     return strip_credentials(value) if isinstance(value, str) and "://" in value else value
 
 
+def _hide_credentials(entry: str) -> str:
+    """Return an address to join, or a query to a cloud provider without its secrets."""
+    if not is_provider_query(entry):
+        return entry
+    return " ".join(f"{key}={value}" for key, value in without_secrets(parse_query(entry)).items())
+
+
 def _is_secret(name: str) -> bool:
     """Return whether a setting of this name may hold a secret. Key types do not; headers may be credentials."""
     lower = name.lower().replace("_", "")
@@ -385,9 +393,9 @@ def _format_url(address: str, port: int, scheme: str = "tcp") -> str:
     return f"{scheme}://{format_address(address, port)}" if port >= 0 else ""
 
 
-def _list_urls(addresses: Iterable[str], port: int) -> list[str]:
+def _list_urls(addresses: Iterable[str], port: int, scheme: str = "tcp") -> list[str]:
     return (
-        [address if address.startswith("unix://") else _format_url(address, port) for address in addresses]
+        [address if address.startswith("unix://") else _format_url(address, port, scheme) for address in addresses]
         if port >= 0
         else []
     )

@@ -46,3 +46,11 @@ def test_no_secret_is_shown() -> None:
     )
     shown = json.dumps(shown_config(config, "some-id"))
     assert "sesame" not in shown and "MDEy" not in shown
+
+
+def test_credentials_of_clouds_are_hidden() -> None:
+    query = 'provider=aws region=north secret_access_key="open sesame" session_token=sesame\'s'
+    words = [f"-{flag}={query}" for flag in ("retry-join", "retry-join-wan", "primary-gateway")]
+    shown = shown_config(load_config(["-dev", '-hcl=primary_datacenter = "other"', *words])[0], "some-id")
+    assert shown["RetryJoinLAN"] == ["provider=aws region=north secret_access_key=hidden session_token=hidden"]
+    assert "sesame" not in json.dumps(shown)
