@@ -48,9 +48,12 @@ def parse_address(key: str, text: str) -> str:
     if is_template(text) and len(words) > 1:
         raise ConfigError(f"{key}: multiple addresses found, please configure one: {' '.join(words)}")
     try:
-        return str(ipaddress.ip_address((words[0] if len(words) == 1 else text).strip("[]")))
+        address = ipaddress.ip_address((words[0] if len(words) == 1 else text).strip("[]"))
     except ValueError:
         raise ConfigError(f"{key}: failed to parse address {text!r}: it is not an IP address") from None
+    if isinstance(address, ipaddress.IPv6Address) and not key.endswith("_ipv6"):
+        address = address.ipv4_mapped or address
+    return str(address)
 
 
 def parse_optional_address(key: str, text: str) -> str:

@@ -225,6 +225,16 @@ def to_stanza(value: Any) -> dict[str, Any]:
     return value
 
 
+def to_scalar(value: Any) -> Any:
+    """Return a single value; a list with one element stands for that element, and an empty list for None.
+
+    That is how programs convert HCL to JSON.
+    """
+    if isinstance(value, list) and len(value) < 2:
+        return value[0] if value else None
+    return value
+
+
 def find_unknown_keys(source: dict[str, Any]) -> list[str]:
     """Return an error for each unknown key of a file, with a suggestion if there is a similar key."""
     problems: list[str] = []
@@ -275,10 +285,12 @@ def normalize_keys(source: dict[str, Any], schema: Stanza) -> dict[str, Any]:
     names_by_folded = {fold_key(key): key for key in schema}
     result: dict[str, Any] = {}
     for key, value in source.items():
-        if value is None:
-            continue
         name = names_by_folded[fold_key(key)]
         stanza = schema[name]
+        if stanza == LEAF and name not in _LISTS:
+            value = to_scalar(value)
+        if value is None:
+            continue
         if isinstance(stanza, dict) and name not in _NOT_NORMALIZED:
             converted: Any = _normalize_stanza(value, stanza)
         elif isinstance(stanza, MapOf):
@@ -293,6 +305,16 @@ def normalize_keys(source: dict[str, Any], schema: Stanza) -> dict[str, Any]:
 
 _NOT_NORMALIZED = frozenset(("service", "services", "check", "checks", "watches", "segments", "add_headers"))
 _LISTS_OF_MAPS = frozenset(("bootstrap",))
+_LISTS = frozenset(
+    (
+        *("allow_write_http_from", "allowed_hosts", "block_endpoints", "bound_audiences", "claim_assertions"),
+        *("dns_san", "dns_sans", "dogstatsd_tags", "experiments", "ip_san", "ip_sans", "jwt_supported_algs"),
+        *("jwt_validation_pub_keys", "managed_service_provider", "metrics_provider_files", "path_allowlist"),
+        *("prefix_filter", "primary_gateways", "recursors", "retry_join", "retry_join_wan", "serf_lan_allowed_cidrs"),
+        *("serf_wan_allowed_cidrs", "server_addresses", "start_join", "start_join_wan"),
+    )
+)
+"""The leaves that are lists, in any stanza."""
 
 
 def _normalize_stanza(value: Any, stanza: Stanza) -> dict[str, Any]:

@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from agent.config.schema import to_stanza
+from agent.config.schema import to_scalar, to_stanza
 from agent.config.settings import ConfigError
 from model.go.durations import SECOND, DurationError, add_duration_hint, parse_duration
 
@@ -21,14 +21,7 @@ class SettingsReader:
         return self._values.get(key)
 
     def _scalar(self, key: str) -> Any:
-        """Return a value; a list with one element stands for that element, and an empty list for None.
-
-        That is how programs convert HCL to JSON.
-        """
-        value = self._get(key)
-        if isinstance(value, list) and len(value) < 2:
-            return value[0] if value else None
-        return value
+        return to_scalar(self._get(key))
 
     def has(self, key: str) -> bool:
         """Return whether a key is set."""
@@ -58,13 +51,13 @@ class SettingsReader:
         raise self._type_error(key, "true or false")
 
     def number(self, key: str, default: int = 0) -> int:
-        """Return an integer."""
+        """Return an integer. As in Consul, a fraction is cut off: templates compute `servers / 2 + 1`."""
         value = self._scalar(key)
         if value is None:
             return default
         if isinstance(value, str) and re.fullmatch(r"-?\d+", value):
             return int(value)
-        if isinstance(value, bool) or not isinstance(value, int | float) or value != int(value):
+        if isinstance(value, bool) or not isinstance(value, int | float):
             raise self._type_error(key, "a number")
         return int(value)
 
@@ -135,7 +128,8 @@ class SettingsReader:
 
     def string_map(self, key: str) -> dict[str, str]:
         """Return a map of strings; null stands for an empty string."""
-        return {str(name): "" if value is None else str(value) for name, value in self.mapping(key).items()}
+        values = {name: to_scalar(value) for name, value in self.mapping(key).items()}
+        return {str(name): "" if value is None else str(value) for name, value in values.items()}
 
     def stanzas(self, key: str) -> list[dict[str, Any]]:
         """Return a list of maps."""

@@ -17,6 +17,8 @@ MAX_FILES = 10_000
 """The maximum number of files in a configuration directory."""
 _EXTENSIONS = (".json", ".hcl")
 _HCL_FLAG = "flag -hcl"
+_SINGULAR_KEYS = ("service", "check")
+"""Their definitions follow those in the lists of the same file, and so win if an ID is repeated."""
 _LIST_KEYS = ("services", "checks", "watches", "segments", "config_entries")
 
 
@@ -36,6 +38,8 @@ def read_sources(sources: list[tuple[str, str]], config_format: str) -> ParsedSo
         if kind == "hcl":
             result.parsed.append((_HCL_FLAG, _parse_text(_HCL_FLAG, value, "hcl")))
             continue
+        if not value:
+            result.warnings.append(f"-{kind} is empty, so the files of the current directory are read")
         path = Path(value)
         if not path.exists():
             raise ConfigError(f"config: ReadPath failed on {value}: open {value}: no such file or directory")
@@ -43,6 +47,8 @@ def read_sources(sources: list[tuple[str, str]], config_format: str) -> ParsedSo
             for child in _list_files(path):
                 if not child.exists():
                     result.warnings.append(f"skipping file {child}, it is a link to a missing file")
+                elif not child.is_file():
+                    result.warnings.append(f"skipping file {child}, it is not a regular file")
                 elif child_format := config_format or find_format(child):
                     result.parsed.append((str(child), _read_file(child, child_format)))
                 else:
@@ -78,10 +84,10 @@ def _read_file(path: Path, config_format: str) -> dict[str, Any]:
 
 
 def _read_bounded(path: Path) -> bytes:
-    """Read a file, up to one byte past the limit. Pipes are read to the end; devices are rejected."""
+    """Read a file, up to one byte past the limit. Pipes are read to the end; devices but /dev/null are rejected."""
     with path.open("rb") as file:
         kind = os.fstat(file.fileno()).st_mode
-        if not (stat.S_ISREG(kind) or stat.S_ISFIFO(kind)):
+        if not (stat.S_ISREG(kind) or stat.S_ISFIFO(kind) or path.samefile(os.devnull)):
             raise OSError("it is neither a file nor a pipe")
         return file.read(MAX_JSON + 1)
 
@@ -94,12 +100,12 @@ def _parse_text(name: str, text: str, kind: str) -> dict[str, Any]:
 
 
 def _list_files(directory: Path) -> list[Path]:
-    """Return the files and broken links of a directory by name, without subdirectories."""
+    """Return the entries of a directory by name, without subdirectories."""
     try:
         children = sorted(directory.iterdir())
     except OSError as error:
         raise ConfigError(f"config: ReadDir failed on {directory}: {go_text(error)}") from None
-    files = [child for child in children if child.is_file() or not child.exists()]
+    files = [child for child in children if not child.is_dir()]
     if len(files) > MAX_FILES:
         raise ConfigError(f"config: directory {directory} has {len(files)} files; the limit is {MAX_FILES}")
     return files
@@ -127,8 +133,8 @@ def merge_sources(sources: list[tuple[str, dict[str, Any]]]) -> MergedSettings:
         try:
             normalized = normalize_keys(source, SCHEMA)
             settings, deprecation_warnings = translate_deprecated(normalized)
-            for key, value in settings.items():
-                _merge_key(merged, key, value)
+            for key in sorted(settings, key=lambda key: key in _SINGULAR_KEYS):
+                _merge_key(merged, key, settings[key])
         except ConfigError as error:
             raise ConfigError(f"failed to parse {name}: {error}") from None
         implied_defaults.update(find_implied(normalized))
@@ -151,7 +157,7 @@ def _find_overridden(settings: dict[str, Any], merged: dict[str, Any], path: str
 
 
 def _merge_key(merged: dict[str, Any], key: str, value: Any) -> None:
-    if key in ("service", "check"):
+    if key in _SINGULAR_KEYS:
         if isinstance(value, list) and len(value) > 1:
             raise ConfigError(f"{key}: use {key}s for more than one")
         key = f"{key}s"

@@ -5,11 +5,13 @@ import ssl
 from typing import Any
 
 from agent.config.addresses import ANY, is_ip_address, parse_addresses, parse_optional_address
+from agent.config.definitions.files import parse_service
 from agent.config.deprecations import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
 from agent.config.settings import Config, TlsInterface
 from mesh.entries.tls import HYBRID
+from model.errors import RpcError
 from rpc.contexts import can_choose_groups, find_skipped_authorities
 
 _ENTERPRISE = "it belongs to Consul Enterprise"
@@ -89,6 +91,9 @@ def _find_incomplete_tls(merged: dict[str, Any], config: Config) -> list[str]:
         and not config.tls.grpc.cert_file
     ):
         messages.append("tls.grpc.verify_incoming has no effect without tls.grpc.cert_file and key_file")
+    has_certificate = config.tls.grpc.cert_file or config.tls.grpc.use_auto_cert
+    if has_certificate and config.ports.grpc > 0 and value_at(merged, "ports.grpc_tls") is None and not config.dev:
+        messages.append(f"ports.grpc does not use TLS; that is served at ports.grpc_tls, {config.ports.grpc_tls}")
     if config.auto_encrypt.allow_tls and not config.tls.internal_rpc.verify_incoming:
         messages.append("if auto_encrypt.allow_tls is turned on, tls.internal_rpc.verify_incoming should be enabled")
     return messages
@@ -143,6 +148,12 @@ def find_unwise_settings(config: Config) -> list[str]:
             f'Node name "{config.node_name}" will not be discoverable via DNS due to it being too long. '
             "Valid lengths are between 1 and 63 bytes."
         )
+    if not re.fullmatch(r"[a-z0-9_-]*", config.primary_datacenter):
+        messages.append(f'primary_datacenter: no datacenter can have the name "{config.primary_datacenter}"')
+    if not config.domain:
+        messages.append("domain is empty or the root, for which lictor answers no DNS queries")
+    if config.alt_domain.partition(".")[0] in ("service", "connect", "node", "query", "addr", config.datacenter):
+        messages.append("alt_domain starts with a kind of lookup or with the datacenter, which makes names ambiguous")
     if config.enable_script_checks and not config.acl.enabled and not config.http.allow_write_http_from:
         messages.append(
             "using enable-script-checks without ACLs and without allow_write_http_from is DANGEROUS, "
@@ -202,6 +213,33 @@ def _find_loopback_fallback(merged: dict[str, Any], config: Config) -> list[str]
     ]
 
 
+def _find_unknown_modes(config: Config) -> list[str]:
+    """Return a warning for each misspelled mode in the definition of a proxy."""
+    messages = []
+    for service in map(parse_service, config.services):
+        sidecar = service.connect.sidecar_service if service.connect else None
+        for proxy in filter(None, (service.proxy, sidecar.proxy if sidecar else None)):
+            if proxy.mode not in ("", "direct", "transparent"):
+                messages.append(f'service "{service.name}": proxy.mode must be direct or transparent')
+            gateways = [proxy.mesh_gateway, *(upstream.mesh_gateway for upstream in proxy.upstreams or ())]
+            if any(gateway.mode not in ("", "none", "local", "remote") for gateway in gateways):
+                messages.append(f'service "{service.name}": mesh_gateway.mode must be none, local or remote')
+    return messages
+
+
+def _find_invalid_ca(config: Config) -> list[str]:
+    """Return a warning for invalid settings of the CA. They are no error, as a cluster with a CA ignores them."""
+    if not (config.server and config.ca_config):
+        return []
+    from server.certificate_authority.settings import parse_config  # Few agents need it.
+
+    try:
+        parse_config(config.ca_config)
+    except RpcError as error:
+        return [f"a new cluster cannot start with this connect.ca_config: {error}"]
+    return []
+
+
 def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
     """Return all warnings about a configuration."""
     return [
@@ -213,6 +251,8 @@ def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
         *_find_empty_addresses(merged, config),
         *_find_implied_addresses(merged, config),
         *_find_empty_ranges(config),
+        *_find_unknown_modes(config),
+        *_find_invalid_ca(config),
         *_find_loopback_fallback(merged, config),
         *_find_disabled_http(merged, config),
         *find_unwise_settings(config),

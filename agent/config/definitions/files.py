@@ -6,7 +6,7 @@ import typing
 from typing import Any, NamedTuple
 
 from agent.config.definitions.services import parse_namespace
-from agent.config.schema import fold_key, merge_values
+from agent.config.schema import fold_key, merge_values, to_scalar
 from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.go.json import JsonError, from_json
 from model.namespaces import Stored, partition_problem, spelled
@@ -106,6 +106,8 @@ def _convert_stanza(raw: dict[str, Any], cls: type[Wire]) -> dict[str, Any]:
             converted["Kind"] = ""
         elif folded == "port" and cls is ExposeConfig:
             continue  # It has no effect in Consul either.
+        elif cls is Weights and value is None:
+            continue  # Its default is not zero.
         elif field is not None:
             converted[field.name] = _convert_value(value, field.kind)
         else:
@@ -132,15 +134,15 @@ def _convert_value(value: Any, kind: Any) -> Any:
         return [_convert_value(item, typing.get_args(kind)[0]) for item in value] if isinstance(value, list) else value
     if isinstance(value, list) and kind is not Any:
         if len(value) < 2:
-            value = value[0] if value else None
+            value = to_scalar(value)
         elif (is_stanza or origin is dict) and all(isinstance(item, dict) for item in value):
             return functools.reduce(merge_values, (_convert_value(block, kind) for block in value))
     if isinstance(value, dict) and is_stanza:
         return {**({"Passing": 1, "Warning": 1} if kind is Weights else {}), **_convert_stanza(value, kind)}
     if isinstance(value, dict) and origin is dict:
         return {key: _convert_value(item, typing.get_args(kind)[1]) for key, item in value.items()}
-    if kind is int and isinstance(value, float) and value.is_integer():
-        return int(value)  # Some programs write all numbers as floats.
+    if kind is int and isinstance(value, float):
+        return int(value)  # As in Consul, a fraction is cut off.
     return value
 
 

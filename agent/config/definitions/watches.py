@@ -4,6 +4,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
+from agent.config.schema import to_scalar
 from agent.config.urls import fill_empty_host, strip_credentials
 from model.errors import InvalidNamespace
 from model.go.durations import SECOND, DurationError, parse_duration
@@ -45,7 +46,8 @@ class WatchDefinition(NamedTuple):
 
 def parse_watch(raw: dict[str, Any]) -> WatchDefinition:
     """Parse a watch's definition. Raises InvalidWatch."""
-    settings = {key.lower(): value for key, value in raw.items() if value not in (None, "")}
+    values = {key.lower(): value if key.lower() in ("args", "tag") else to_scalar(value) for key, value in raw.items()}
+    settings = {key: value for key, value in values.items() if value not in (None, "")}
     kind = settings.get("type", "")
     if not isinstance(kind, str):
         raise InvalidWatch(f"type: expected a string, got {kind!r}")
@@ -126,11 +128,9 @@ def _parse_script_handler(settings: dict[str, Any]) -> ScriptHandler:
 
 
 def _parse_http_handler(config: Any) -> HttpHandler:
-    if isinstance(config, list) and len(config) == 1:
-        config = config[0]
     if not isinstance(config, dict):
         raise InvalidWatch("http_handler_config: expected a stanza with a path")
-    config = {key.lower(): value for key, value in config.items()}
+    config = {key.lower(): to_scalar(value) for key, value in config.items()}
     url = config.get("path")
     if not isinstance(url, str) or not url:
         raise InvalidWatch("Requires 'path' to be set in http_handler_config")
@@ -159,8 +159,6 @@ def _parse_http_handler(config: Any) -> HttpHandler:
 
 
 def _parse_headers(raw: Any) -> tuple[tuple[str, str], ...]:
-    if isinstance(raw, list) and len(raw) == 1:
-        raw = raw[0]
     if raw is None:
         return ()
     if not isinstance(raw, dict):

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from agent.config.schema import to_stanza
+from agent.config.schema import to_scalar, to_stanza
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader
 from model.errors import RpcError
@@ -24,7 +24,7 @@ _API_NAMES = {
 
 def rename_ca_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Rename settings from a file to the API's names, such as `leaf_cert_ttl` to `LeafCertTTL`; others are kept."""
-    renamed = {_API_NAMES.get(key.replace("_", "").lower(), key): value for key, value in settings.items()}
+    renamed = {_API_NAMES.get(key.replace("_", "").lower(), key): to_scalar(value) for key, value in settings.items()}
     if renamed.get("AuthMethod"):
         method = rename_ca_settings(to_stanza(renamed["AuthMethod"]))
         renamed["AuthMethod"] = method | ({"Params": to_stanza(method["Params"])} if method.get("Params") else {})

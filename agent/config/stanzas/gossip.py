@@ -75,7 +75,7 @@ def _uses_gateways(read: SettingsReader, server: bool, wan_join_addresses: list[
         return False
     if not server:
         raise ConfigError(f"'connect.{BY_GATEWAYS} = true' requires 'server = true'")
-    if not connect.flag("enabled", True):
+    if not (connect.flag("enabled", True) or read.section("auto_encrypt").flag("allow_tls")):
         raise ConfigError(f"'connect.{BY_GATEWAYS}=true' requires 'connect.enabled=true'")
     if wan_join_addresses:
         raise ConfigError(f"'retry_join_wan' is incompatible with 'connect.{BY_GATEWAYS} = true'")

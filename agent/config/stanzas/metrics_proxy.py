@@ -3,8 +3,10 @@
 import re
 from urllib.parse import urlsplit
 
+from agent.config.schema import to_scalar
 from agent.config.settings import ConfigError, MetricsProxy
 from agent.config.settings_reader import SettingsReader
+from agent.config.urls import fill_empty_host
 
 _PROMETHEUS_PATHS = ["/api/v1/query", "/api/v1/query_range"]
 _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
@@ -13,7 +15,7 @@ _HEADER = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 def read_metrics_proxy(ui: SettingsReader) -> MetricsProxy:
     """Read the settings below `ui_config`. Raises ConfigError naming the field."""
     read = ui.section("metrics_proxy")
-    base = read.string("base_url")
+    base = fill_empty_host(read.string("base_url"))
     if base and not is_http_url(base):
         raise ConfigError("ui_config.metrics_proxy.base_url must be a valid http or https URL.")
     allowed = read.strings("path_allowlist")
@@ -24,7 +26,7 @@ def read_metrics_proxy(ui: SettingsReader) -> MetricsProxy:
         allowed = _PROMETHEUS_PATHS
     headers = []
     for stanza in read.stanzas("add_headers"):
-        header = {key.lower(): value for key, value in stanza.items()}
+        header = {key.lower(): to_scalar(value) for key, value in stanza.items() if value is not None}
         name, value = header.get("name"), header.get("value", "")
         if not isinstance(name, str) or not _HEADER.fullmatch(name) or not isinstance(value, str):
             raise ConfigError("ui_config.metrics_proxy.add_headers: each needs a valid header name")

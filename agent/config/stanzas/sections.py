@@ -146,6 +146,8 @@ def read_ui_settings(read: SettingsReader, dev: bool) -> UiConfig:
             f"ui_config.metrics_provider can only contain lowercase alphanumeric, - or _ characters, not {provider!r}"
         )
     options = read.string("metrics_provider_options_json")
+    if options.strip() == "null":  # What a template makes of no options.
+        options = ""
     if options:
         _check_json_object("ui_config.metrics_provider_options_json", options)
     templates = read.string_map("dashboard_url_templates")

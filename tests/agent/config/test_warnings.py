@@ -1,5 +1,6 @@
 """Settings that are accepted, but do not do what their author may expect."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,12 @@ def load_warnings(*words: str) -> str:
         ("tls { grpc { verify_incoming = true } }", "tls.grpc.verify_incoming has no effect"),
         ('advertise_addr_wan_ipv4 = "127.0.0.2"', "agents use 127.0.0.2 from advertise_addr_wan_ipv4"),
         ("ports { sidecar_min_port = 30000 }", "no port can be assigned"),
+        ('connect { ca_config { leaf_cert_ttl = "1s" } }', "a new cluster cannot start"),
+        ('primary_datacenter = "a.b"', "no datacenter can have the name"),
+        ('alt_domain = "service.consul"', "ambiguous"),
+        ('domain = "."', "answers no DNS queries"),
+        ('service { name = "a" port = 1 connect { sidecar_service { proxy { mode = "x" } } } }', "proxy.mode must"),
+        ('service { name = "a" proxy { mesh_gateway { mode = "Local" } } }', "mesh_gateway.mode must"),
     ],
 )
 def test_an_ineffective_setting_is_reported(text: str, warning: str) -> None:
@@ -58,3 +65,16 @@ def test_two_sources_of_the_ui_are_an_error_without_dev() -> None:
     assert not load_warnings("-ui", "-ui-dir=x")
     with pytest.raises(ConfigError, match="please provide only one"):
         load_config(["-data-dir=x", "-bind=127.0.0.1", "-ui", "-ui-dir=x"])
+
+
+def test_an_empty_path_and_a_skipped_pipe_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    os.mkfifo("acl.hcl")
+    warnings = load_warnings("-config-dir=")
+    assert "-config-dir is empty" in warnings and "acl.hcl, it is not a regular file" in warnings
+
+
+def test_plain_grpc_beside_a_certificate_is_reported() -> None:
+    words = ("-dev=false", "-data-dir=x", "-bind=127.0.0.1", "-grpc-port=8502", '-hcl=cert_file = "a" key_file = "b"')
+    assert "ports.grpc does not use TLS" in load_warnings(*words)
+    assert "ports.grpc does not use TLS" not in load_warnings(*words, "-grpc-tls-port=8503")

@@ -215,3 +215,52 @@ def test_empty_hosts_and_templates_have_defaults(lab):
         )
         server.until(lambda: handler.requests)
     assert server.get("agent/service/web-sidecar-proxy")["Port"] > 0
+
+
+@pytest.fixture(scope="module")
+def generated(shared_lab):
+    """An agent with the kinds of values that templates and converters write."""
+    agent = shared_lab.launch(
+        addresses={"http": ["127.0.0.1"]},
+        advertise_addr=["::ffff:127.0.0.1"],
+        autopilot={"min_quorum": 2.5},
+        node_meta={"rack": ["a"]},
+        ports={"dns": -1},
+        service={"name": "web", "port": 1.5, "weights": {"passing": None, "warning": None}},
+        services=[{"name": "web", "port": 2}],
+        check={"name": "disk", "ttl": "1h", "notes": "single"},
+        checks=[{"name": "disk", "ttl": "1h", "notes": "listed"}],
+    )
+    describe(agent)
+    return agent
+
+
+def test_generated_values_are_converted(generated):
+    shown = describe(generated)
+    assert (shown["AdvertiseAddrLAN"], shown["AutopilotMinQuorum"]) == ("127.0.0.1", 2)
+    assert (shown["NodeMeta"], shown["DNSAddrs"]) == ({"rack": "a"}, [])
+    assert generated.get("agent/service/web")["Weights"] == {"Passing": 1, "Warning": 1}
+
+
+def test_a_single_definition_follows_the_list_in_its_file(generated):
+    assert generated.get("agent/service/web")["Port"] == 1
+    assert generated.get("agent/checks")["disk"]["Notes"] == "single"
+
+
+def test_unusual_files_are_valid(program, tmp_path):
+    settings = {
+        "data_dir": [str(tmp_path)],
+        "bind_addr": "127.0.0.1",
+        "server": True,
+        "auto_encrypt": {"allow_tls": True},
+        "connect": {"enabled": False, "enable_mesh_gateway_wan_federation": True},
+        "tls_min_version": ["tls13"],
+        "ui_config": {
+            "metrics_provider_options_json": "null",
+            "metrics_proxy": {"base_url": "http://:9090", "add_headers": [{"name": ["X-A"], "value": None}]},
+        },
+        "watches": [{"type": ["key"], "key": ["a"], "args": ["true"]}],
+    }
+    path = tmp_path / "agent.json"
+    path.write_text(json.dumps(settings))
+    subprocess.run([program, "validate", "-config-format=json", path, "/dev/null", path], check=True)

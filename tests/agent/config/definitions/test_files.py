@@ -252,7 +252,7 @@ def test_single_element_lists_are_unwrapped_at_every_depth() -> None:
     assert (db.destination_name, db.local_bind_port, db.mesh_gateway.mode) == ("db", 9, "local")
 
 
-@pytest.mark.parametrize("raw", [{"name": ["a", "b"]}, {"name": "a", "port": 80.5}, {"name": "a", "tags": "b"}])
+@pytest.mark.parametrize("raw", [{"name": ["a", "b"]}, {"name": "a", "port": [80, 81]}, {"name": "a", "tags": "b"}])
 def test_mismatched_values_are_rejected(raw: dict[str, Any]) -> None:
     with pytest.raises(JsonError):
         files.parse_service(raw)
