@@ -1,7 +1,7 @@
 """The upstreams and downstreams of a service: from proxies' registrations, gateways and intentions. Pure.
 
-A service with a transparent proxy may call whatever intentions allow, so for it every service is considered; any other
-calls only what its proxies register.
+A native service, or one with a transparent proxy, may call whatever intentions allow, so for it every service is
+considered; any other calls only what its proxies register.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -16,6 +16,7 @@ from model.structs.catalog_rpc import IntentionDecisionSummary
 from model.structs.intentions import Intention
 
 REGISTRATION = "proxy-registration"
+ROUTING_CONFIG = "routing-config"
 DEFAULT_ALLOW = "default-allow"
 WILDCARD_INTENTION = "wildcard-intention"
 SPECIFIC_INTENTION = "specific-intention"
@@ -24,8 +25,8 @@ SPECIFIC_INTENTION = "specific-intention"
 class CallGraph(NamedTuple):
     """The services of the catalog and the calls between them.
 
-    `services` are the plain services, `transparent` those of them with a transparent proxy; `calls` has, for each
-    service or ingress gateway, the services that are registered as called by it. `intentions` are in order.
+    `services` are the plain services, `transparent` those that are native or have a transparent proxy; `calls` has,
+    for each service or gateway, the services that are registered as called by it. `intentions` are in order.
     The `policies` see the `instances` of a service, and the `accounts` as which it calls; "" is none.
     """
 

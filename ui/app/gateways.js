@@ -53,7 +53,7 @@ export function gateways(main, parts, signal) {
   main.append(el("h1", {}, "Gateways"), body);
   let before = "";
   follow(
-    "/v1/internal/ui/services?reasons",
+    "/v1/internal/ui/services?local&reasons",
     signal,
     (found) => {
       const rows = (found || []).filter((one) => one.Kind in KINDS),

@@ -389,7 +389,7 @@ export function map(main, parts, signal) {
   // Calls lead to other namespaces, too.
   const everywhere = place.enabled && place.ns ? "&ns=*" : "";
   follow(
-    `/v1/internal/ui/services?reasons${everywhere}`,
+    `/v1/internal/ui/services?local&reasons${everywhere}`,
     signal,
     (found) => update({ rows: (found || []).filter(isShown) }),
     { into: holder, what: "the services" },

@@ -22,7 +22,7 @@ export function nodes(main, [name], signal) {
   main.append(
     el("h1", {}, "Nodes"),
     listing({
-      path: "/v1/internal/ui/nodes",
+      path: "/v1/internal/ui/nodes?local",
       signal,
       reads: ["node"],
       noun: "node",

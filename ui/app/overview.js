@@ -307,7 +307,7 @@ export function overview(main, parts, signal) {
     { into: failing, what: "the checks" },
   );
   follow(
-    "/v1/internal/ui/services?reasons",
+    "/v1/internal/ui/services?local&reasons",
     signal,
     (found) => {
       const isFirst = !rows;

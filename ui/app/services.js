@@ -59,7 +59,7 @@ export function services(main, parts, signal) {
   main.append(
     el("h1", {}, "Services"),
     listing({
-      path: "/v1/internal/ui/services?reasons",
+      path: "/v1/internal/ui/services?local&reasons",
       signal,
       reads: ["service", "node"],
       noun: "service",

@@ -29,6 +29,7 @@ const LIMIT = 40;
 // Where it is not a sidecar's registration that names an upstream, intentions alone tell that a call is possible.
 const SOURCES = {
   "default-allow": "allowed by default",
+  "routing-config": "routed to other services",
   "specific-intention": "allowed by an intention",
   "wildcard-intention": "allowed by an intention for all services",
 };

@@ -1,6 +1,10 @@
 """Internal: calls of the UI and of agents beyond the public services."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+import msgspec
 
 from gossip.wire import GossipError
 from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
@@ -8,6 +12,7 @@ from model.codec.wire import pack
 from model.errors import PermissionDenied, RpcError
 from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
 from model.store.watches import Watch
+from model.structs.base import Meta
 from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo, ServiceRef
 from model.structs.catalog_rpc import (
     CatalogSummary,
@@ -43,6 +48,7 @@ def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[N
     info = NodeInfo(
         id=node.id,
         node=node.node,
+        peer_name=node.peer_name,
         address=node.address,
         tagged_addresses=node.tagged_addresses,
         meta=node.meta,
@@ -65,11 +71,32 @@ def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) 
     return IndexedNodeDump(dump=[info], index=index, results_filtered_by_acls=hidden)
 
 
+def _with_imports(
+    context: Context, watch: Watch | None, select: Callable[[str], Selection], field: str, imported_field: str
+) -> Selection:
+    """Return the selection for the peer "", whose reply also has the rows in `field` of all peers' replies."""
+    store = context.fsm.store
+    peerings, index = store.peerings.list_all(watch)
+    own, imports = select(""), [select(peering.name) for peering in peerings]
+
+    def reply(rows: list[Any], hidden: bool) -> Meta:
+        result, others = own.reply(rows, hidden), [selection.build_reply(store) for selection in imports]
+        imported = {imported_field: [row for other in others for row in getattr(other, field)] or None}
+        return msgspec.structs.replace(
+            result, index=max(index, *(item.index for item in (result, *others))), **imported
+        )
+
+    return own._replace(reply=reply)
+
+
 @read("Internal.NodeDump")
 def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
-    """Return all nodes with their services and checks."""
-    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
-    catalog = context.fsm.store.catalog.within(namespace)
+    """Return all nodes, including the imported ones, with their services and checks."""
+    return _with_imports(context, watch, partial(_select_nodes, context, args, watch), "dump", "imported_dump")
+
+
+def _select_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None, peer: str) -> Selection:
+    catalog, authz = open_catalog(context, msgspec.structs.replace(args, peer_name=peer), watch)
     _, index = catalog.all_instances(watch)
     some_hidden = False
 
@@ -92,7 +119,15 @@ def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) ->
 
 @read("Internal.ServiceDump")
 def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> Selection:
-    """Return all instances, or those of one kind, with their nodes and checks."""
+    """Return all instances, or those of one kind or peer, with their nodes and checks."""
+    select = partial(_select_instances, context, args, watch)
+    if args.use_service_kind or args.peer_name:
+        return select(args.peer_name)
+    return _with_imports(context, watch, select, "nodes", "imported_nodes")
+
+
+def _select_instances(context: Context, args: ServiceDumpRequest, watch: Watch | None, peer: str) -> Selection:
+    args = msgspec.structs.replace(args, peer_name=peer)
     store, (catalog, authz) = context.fsm.store, open_catalog(context, args, watch)
     if args.use_service_kind:
         rows, index = catalog.instances_of_kind(args.service_kind, watch)

@@ -12,10 +12,11 @@ from mesh.policies.calls import call_from
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import EDGE_KINDS
 from mesh.services.central_defaults import TRANSPARENT
+from mesh.services.native import HTTP2_PROTOCOLS
 from model.errors import RpcError
-from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, ServiceKind
+from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
 from model.names import SERVERS_SERVICE
-from model.namespaces import ANY_NAMESPACE, Stored
+from model.namespaces import ANY_NAMESPACE, Stored, stored
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, NodeService, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
@@ -44,7 +45,7 @@ T = TypeVar("T")
 
 
 def _build_mesh(
-    store: Store, watch: Watch | None, default_allow: bool, gateways: Collection[str] = (ServiceKind.INGRESS_GATEWAY,)
+    store: Store, watch: Watch | None, default_allow: bool, gateways: Collection[str] = EDGE_KINDS
 ) -> tuple[topology.CallGraph, int]:
     """Return the calls that the catalog and the intentions describe in all namespaces, and the index to wait from.
 
@@ -67,11 +68,13 @@ def _build_mesh(
             )
         elif service.kind in gateways:
             gateway = ServiceRef(service.service, namespace)
-            links, latest_index = services_behind(store, gateway, watch)
-            calls.setdefault(gateway, set()).update(link.service for link in links)
+            called, latest_index = _called_by_gateway(store, gateway, service.kind, watch)
+            calls.setdefault(gateway, set()).update(called)
             index = max(index, latest_index)
         elif is_plain_service(service):
             services.add((service.service, namespace))
+            if service.connect.native:
+                transparent.add(ServiceRef(service.service, namespace))
     intentions, latest_index = all_intentions(store, watch)
     mesh = topology.CallGraph(
         services=[ServiceRef(*service) for service in services],
@@ -87,6 +90,20 @@ def _build_mesh(
         }
         mesh = mesh._replace(policies=PolicyIndex(policies), instances=proxies, accounts=accounts)
     return mesh, max(index, latest_index)
+
+
+def _called_by_gateway(
+    store: Store, gateway: ServiceRef, kind: str, watch: Watch | None
+) -> tuple[list[ServiceRef], int]:
+    """Return the services that a gateway's entry or routes lead to, and the index to wait from."""
+    if kind != ServiceKind.API_GATEWAY:
+        links, index = services_behind(store, gateway, watch)
+        return [link.service for link in links], index
+    bound, index = store.config_entries.get(EntryKind.BOUND_API_GATEWAY, gateway.name, watch, gateway.namespace)
+    if bound is None:
+        return [], index
+    groups = {gateway.namespace: bound.services or {}, **(bound.services_by_namespace or {})}
+    return [ServiceRef(name, stored(namespace)) for namespace, names in groups.items() for name in names], index
 
 
 def group_proxies(instances: Iterable[NodeService]) -> dict[ServiceRef, list[NodeService]]:
@@ -157,7 +174,15 @@ def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watc
     """Return the upstreams and downstreams of a service, with their instances and the decisions of intentions."""
     store, (service, authz) = context.fsm.store, find_subject(context, args)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections)
-    called = topology.upstreams(mesh, service)
+    if args.service_kind in EDGE_KINDS:  # It need not have instances.
+        behind, changed = _called_by_gateway(store, service, args.service_kind, watch)
+        mesh, index = mesh._replace(calls={**mesh.calls, service: frozenset(behind)}), max(index, changed)
+    called, lookup = topology.upstreams(mesh, service), store.config_entries.lookup(watch)
+    for end in called.sources:
+        is_virtual = not store.catalog.within(end.namespace).service_instances(end.name)[0]
+        if is_virtual and can_read(authz, end) and any(lookup(kind, end.name, end.namespace) for kind in ROUTING_KINDS):
+            called.sources[end] = topology.ROUTING_CONFIG
+    proxies, _ = store.catalog.within(service.namespace).connect_instances(service.name)
     callers = topology.downstreams(_with_routed_callers(context, mesh, service, watch), service)
     upstreams, some_hidden = _instances(store, called.sources, authz)
     downstreams, more_hidden = _instances(store, callers.sources, authz)
@@ -178,7 +203,7 @@ def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watc
         upstream_sources=by_name(called.sources),
         downstream_sources=by_name(callers.sources),
         metrics_protocol=_service_protocol(store, service, args.service_kind, watch),
-        transparent_proxy=service in mesh.transparent,
+        transparent_proxy={row.service.proxy.mode for row in proxies} == {TRANSPARENT},
     )
     return IndexedServiceTopology(
         service_topology=result, filtered_by_acls=hidden, index=index, results_filtered_by_acls=hidden
@@ -216,12 +241,14 @@ def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 
 
 def _service_protocol(store: Store, service: ServiceRef, kind: str, watch: Watch | None) -> str:
-    """Return the protocol of a service; for an ingress gateway, that of its first listener."""
+    """Return the protocol of a service; for a gateway, `http` unless a listener has TCP, and "" without an entry."""
     lookup = store.config_entries.lookup(watch)
-    if kind == ServiceKind.INGRESS_GATEWAY:
-        entry = lookup(ServiceKind.INGRESS_GATEWAY, service.name, service.namespace)
-        if entry is not None and entry.listeners:
-            return str(entry.listeners[0].protocol)
+    if kind in EDGE_KINDS:
+        entry = lookup(kind, service.name, service.namespace)
+        if entry is None:
+            return ""
+        protocols = {listener.protocol for listener in entry.listeners or ()}
+        return "http" if protocols and protocols <= {"http", *HTTP2_PROTOCOLS} else "tcp"
     return protocol_of(lookup, service.name, namespace=service.namespace)
 
 
@@ -268,18 +295,20 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
     authz.require("service", "read", args.service_name)
     links, index = services_behind(store, ServiceRef(args.service_name, namespace), watch)
     dump: list[ServiceInfo] = []
+    hidden = False
     for link in links:
         catalog = store.catalog.within(link.service.namespace)
         rows, changed = catalog.service_instances(link.service.name, watch)
         index = max(index, changed) if rows else index
         instances = filter_visible(catalog.with_checks(rows), authz.within(link.service.namespace))
+        hidden = hidden or len(instances) < len(rows) or not can_read(authz, link.service)
         dump.extend(
             ServiceInfo(node=instance.node, service=instance.service, checks=instance.checks, gateway_service=link)
             for instance in instances
         )
         if not rows and can_read(authz, link.service):
             dump.append(ServiceInfo(gateway_service=link))
-    return IndexedServiceDump(dump=dump, index=index)
+    return IndexedServiceDump(dump=dump, index=index, results_filtered_by_acls=hidden)
 
 
 @read("Internal.GatewayIntentions")

@@ -255,3 +255,9 @@ def test_hidden_services_of_a_node_are_an_empty_list(server):
         server.get("catalog/node-services/busy", server.create_token('node "busy" { policy = "read" }'))["Services"]
         == []
     )
+
+
+def test_the_metrics_backend_gets_any_query_and_the_address_of_the_client(server, backend):
+    assert server.send("GET", f"{METRICS}?query=%FF", headers={"X-Forwarded-For": "127.0.0.5"}).status == 200
+    assert backend.requests[-1].path.endswith("?query=%FF")
+    assert backend.requests[-1].headers["X-Forwarded-For"] == "127.0.0.5, 127.0.0.1"

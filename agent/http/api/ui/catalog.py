@@ -5,16 +5,19 @@ from typing import Annotated, Any
 from agent.http.api.ui.summaries import Summary, summarize
 from agent.http.descriptions import PEER, READ, ROWS, NoBody, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, route
+from mesh.topology import ROUTING_CONFIG
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
-from model.namespaces import qualified, queried
+from model.namespaces import queried, split_namespace, stored
 from model.structs import catalog_rpc
 from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo, ServiceRef
 from model.structs.config_rpc import FederationState, FederationStateQuery
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
+
+LOCAL = Param("local", "Leave out what is imported from peers.", "flag")
 
 
 def _node_row(node: NodeInfo) -> dict[str, Any]:
@@ -23,14 +26,15 @@ def _node_row(node: NodeInfo) -> dict[str, Any]:
     return {**row, "Services": row["Services"] or [], "Checks": row["Checks"] or []}
 
 
-@route("GET", "/v1/internal/ui/nodes", Operation(query=ROWS, answer=list[dict[str, Any]]))
+@route("GET", "/v1/internal/ui/nodes", Operation(query=(*ROWS, LOCAL), answer=list[dict[str, Any]]))
 async def nodes(request: ApiRequest) -> ApiResponse:
     """All nodes with their services and checks."""
-    return await request.answer(
-        "Internal.NodeDump",
-        catalog_rpc.DCSpecificRequest(**request.query_options()),
-        lambda reply: request.json([_node_row(node) for node in reply.dump or ()], reply, consistency=False),
-    )
+
+    def respond(reply: catalog_rpc.IndexedNodeDump) -> ApiResponse:
+        imported = () if request.has(LOCAL.name) else reply.imported_dump or ()
+        return request.json([_node_row(node) for node in (*(reply.dump or ()), *imported)], reply, consistency=False)
+
+    return await request.answer("Internal.NodeDump", catalog_rpc.DCSpecificRequest(**request.query_options()), respond)
 
 
 class _ManualAddresses(Wire, frozen=True):
@@ -90,14 +94,15 @@ REASONS = Param(
 )
 
 
-@route("GET", "/v1/internal/ui/services", Operation(query=(*ROWS, PEER, REASONS), answer=list[dict[str, Any]]))
+@route("GET", "/v1/internal/ui/services", Operation(query=(*ROWS, PEER, LOCAL, REASONS), answer=list[dict[str, Any]]))
 async def services(request: ApiRequest) -> ApiResponse:
     """All services with counts of their checks."""
     args = catalog_rpc.ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
 
     def respond(reply: catalog_rpc.IndexedNodesWithGateways) -> ApiResponse:
-        summaries = summarize(reply.nodes or (), reply.gateways or ())
-        rows = [summary.connected_row(request.has("reasons")) for summary in summaries.values()]
+        imported = () if request.has(LOCAL.name) else reply.imported_nodes or ()
+        summaries = summarize([*(reply.nodes or ()), *imported], reply.gateways or ())
+        rows = [summary.connected_row(request.has("reasons")) for summary in summaries]
         return request.json(rows, reply, consistency=False)
 
     return await request.answer("Internal.ServiceDump", args, respond)
@@ -202,7 +207,7 @@ async def service_topology(request: ApiRequest) -> ApiResponse:
     if not request.has("kind"):
         raise HttpError(400, "Missing service kind")
     kind = request.param("kind")
-    if kind not in ("", ServiceKind.INGRESS_GATEWAY):
+    if kind not in ("", ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY):
         raise HttpError(400, f'Unsupported service kind "{kind}"')
     args = catalog_rpc.ServiceSpecificRequest(service_name=request.rest, service_kind=kind, **request.query_options())
     return await request.answer("Internal.ServiceTopology", args, lambda reply: _topology(request, reply))
@@ -210,15 +215,14 @@ async def service_topology(request: ApiRequest) -> ApiResponse:
 
 def _topology(request: ApiRequest, reply: catalog_rpc.IndexedServiceTopology) -> ApiResponse:
     topology = reply.service_topology or catalog_rpc.ServiceTopology()
-    explain = request.has("reasons")
     body = {
         "Protocol": topology.metrics_protocol,
         "TransparentProxy": topology.transparent_proxy,
         "Upstreams": _connected_services(
-            topology.upstreams, topology.upstream_sources, topology.upstream_decisions, explain
+            topology.upstreams, topology.upstream_sources, topology.upstream_decisions, request
         ),
         "Downstreams": _connected_services(
-            topology.downstreams, topology.downstream_sources, topology.downstream_decisions, explain
+            topology.downstreams, topology.downstream_sources, topology.downstream_decisions, request
         ),
         "FilteredByACLs": reply.filtered_by_acls,
     }
@@ -229,16 +233,21 @@ def _connected_services(
     instances: list[CheckServiceNode] | None,
     sources: dict[str, str] | None,
     decisions: dict[str, catalog_rpc.IntentionDecisionSummary] | None,
-    explain: bool,
+    request: ApiRequest,
 ) -> list[dict[str, Any]]:
-    """Return rows for the services at the other end of calls, if they have instances; proxies only add to a row."""
-    rows = []
-    for service, summary in summarize(instances or ()).items():
-        name = qualified(service.name, service.namespace)
-        if summary.instances and name in (sources or {}) and name in (decisions or {}):
-            decision = to_json((decisions or {})[name])
-            rows.append({**summary.row(explain), "Source": (sources or {})[name], "Intention": decision})
-    return rows
+    """Return rows for the services at the other end of calls, if they have instances, proxies or routes."""
+    sources, decisions = sources or {}, decisions or {}
+    summaries = {str(summary.service): summary for summary in summarize(instances or ())}
+    for name, source in sources.items():
+        if source == ROUTING_CONFIG and name not in summaries:
+            namespace, service = split_namespace(name) if request.agent.namespaces.enabled else ("", name)
+            summaries[name] = Summary(ServiceRef(service, stored(namespace)))
+            summaries[name].datacenter = request.datacenter
+    return [
+        {**summary.row(request.has("reasons")), "Source": sources[name], "Intention": to_json(decisions[name])}
+        for name, summary in summaries.items()
+        if name in sources and name in decisions
+    ]
 
 
 def _federation_row(state: FederationState) -> dict[str, Any]:

@@ -16,8 +16,9 @@ MAX_REASON = 200
 class Summary:
     """The counts in one service's row. A check that several instances share (a node's) counts once."""
 
-    def __init__(self, service: ServiceRef) -> None:
+    def __init__(self, service: ServiceRef, peer: str = "") -> None:
         self.service = service
+        self.peer = peer
         self.kind = ""
         self.datacenter = ""
         self.tags: set[str] = set()
@@ -73,6 +74,7 @@ class Summary:
             "GatewayConfig": self.gateway,
             "TransparentProxy": self.proxy_modes == {"transparent"},
             "ConnectNative": self.native,
+            **({"PeerName": self.peer} if self.peer else {}),
             **({"SleepingInstances": len(self.sleeping_ids & self.instance_ids)} if self.sleeping_ids else {}),
             **(self._explain() if explain and passing < len(statuses) else {}),
         }
@@ -97,36 +99,35 @@ def explain_health(checks: Iterable[HealthCheck]) -> str:
     return f"{worst.name or worst.check_id}: {output[:MAX_REASON]}{'…' * (len(output) > MAX_REASON)}"
 
 
-def summarize(
-    instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayService] = ()
-) -> dict[ServiceRef, Summary]:
-    """Return a summary for each service, in order of namespace and name.
+def summarize(instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayService] = ()) -> list[Summary]:
+    """Return a summary for each service, in order of namespace, name and peer.
 
     A proxy has its own summary, and its checks also count towards the service it represents. `gateways` are the
     links from gateways to services.
     """
-    summaries: dict[tuple[str, str], Summary] = {}
+    summaries: dict[tuple[str, str, str], Summary] = {}
     gateways = list(gateways)
     gateway_services = {link.service for link in gateways}
     link_counts = Counter(link.gateway for link in gateways)
 
-    def get_summary(namespace: Stored, name: str) -> Summary:
-        summary = summaries.get((namespace, name))
+    def get_summary(namespace: Stored, name: str, peer: str) -> Summary:
+        summary = summaries.get((namespace, name, peer))
         if summary is None:
-            summary = summaries[namespace, name] = Summary(ServiceRef(name, namespace))
+            summary = summaries[namespace, name, peer] = Summary(ServiceRef(name, namespace), peer)
         return summary
 
     for instance in instances:
         service, node = instance.service, instance.node
         if service is None or node is None:
             continue
-        get_summary(service.namespace, service.service).add(service, node.node, node.datacenter, instance.checks or ())
+        own = get_summary(service.namespace, service.service, node.peer_name)
+        own.add(service, node.node, node.datacenter, instance.checks or ())
         if service.kind == CONNECT_PROXY:
-            destination = get_summary(service.namespace, service.proxy.destination_service_name)
+            destination = get_summary(service.namespace, service.proxy.destination_service_name, node.peer_name)
             destination.add_checks(instance.checks or (), node.node, service.proxy.destination_service_id)
             destination.proxy_modes.add(service.proxy.mode)
-    for summary in summaries.values():
+    for summary in (item for item in summaries.values() if not item.peer):
         summary.with_gateway = summary.instances > 0 and summary.service in gateway_services
         if count := link_counts[summary.service]:
             summary.gateway = {"AssociatedServiceCount": count}
-    return {summaries[key].service: summaries[key] for key in sorted(summaries)}
+    return [summaries[key] for key in sorted(summaries)]

@@ -36,6 +36,6 @@ def test_equal_names_in_two_namespaces_have_their_own_rows() -> None:
         msgspec.structs.replace(proxy, proxy=msgspec.structs.replace(proxy.proxy, destination_service_name="web")),
     )
     summaries = summarize(CheckServiceNode(node=Node(node="n1"), service=service) for service in services)
-    rows = [summary.connected_row() for summary in summaries.values() if summary.service.name == "web"]
+    rows = [summary.connected_row() for summary in summaries if summary.service.name == "web"]
     shown = [(row.get("Namespace"), row["InstanceCount"], row["ConnectedWithProxy"]) for row in rows]
     assert shown == [(None, 1, False), ("shop", 1, True)]
