@@ -5,12 +5,18 @@ import signal
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import FrameType
+from typing import NoReturn
 
 from model.operating_system import find_shell
 
 
 class StopRequested(BaseException):
     """The stop signal in `args` was received; like KeyboardInterrupt, this is not caught by `except Exception`."""
+
+    def end_process(self) -> NoReturn:
+        """End the process as the signal would have, or as Ctrl-C does if the signal is ignored."""
+        signal.raise_signal(self.args[0])
+        raise KeyboardInterrupt from None
 
 
 @contextmanager

@@ -37,6 +37,16 @@ def print_json(document: object) -> int:
     return 0
 
 
+def format_go_json(document: object, indent: int | str) -> str:
+    """Format JSON with Go's escapes, so that a stored output of Consul compares as equal."""
+    import json
+
+    text = json.dumps(document, indent=indent, ensure_ascii=False)
+    for character in "<>&\u2028\u2029":
+        text = text.replace(character, f"\\u{ord(character):04x}")
+    return text
+
+
 def fail(text: str) -> int:
     """Print an error to standard error; returns exit code 1."""
     first_line, line_break, rest = text.partition("\n")

@@ -169,7 +169,7 @@ def test_error_messages_have_consuls_prefixes(capsys: pytest.CaptureFixture[str]
         assert run(words) == 1
         shown = capsys.readouterr()
         assert shown.out == "" and shown.err.startswith(beginning) and "connection refused" in shown.err, words
-    assert not Path("x.snap.unverified").exists()
+    assert not list(Path().glob("*.unverified"))
 
 
 @pytest.mark.parametrize(

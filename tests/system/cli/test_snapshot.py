@@ -117,7 +117,7 @@ def test_inspect_reads_raw_state_from_a_data_directory(agent: Agent, saved: Path
         (["inspect", "-format=yaml", "a"], 'Invalid format "yaml"'),
         (["inspect", "-kvdetails", "-kvdepth=-1", "a"], "-kvdepth must not be negative"),
         (["inspect", "/nowhere"], "/nowhere: no such file"),
-        (["save", "/nowhere/x.snap"], "/nowhere/x.snap.unverified: no such file"),
+        (["save", "/nowhere/x.snap"], ".unverified: no such file"),
         (["save", ""], "is not the name of a file"),
         (["restore", "/nowhere"], "/nowhere: no such file"),
         (["restore", __file__], "gzip: invalid header"),

@@ -3,7 +3,6 @@
 import base64
 import json
 import math
-import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping
@@ -62,8 +61,7 @@ class Import:
             if self._done < total:
                 print(self._describe_stop(), file=sys.stderr, flush=True)
             if isinstance(error, StopRequested):
-                signal.raise_signal(error.args[0])  # Ends the process as it would have, unless the signal is ignored.
-                raise KeyboardInterrupt from None
+                error.end_process()
             raise
         if not self._lists_keys:
             print(f"Imported {count_keys(total - self._skipped)}")

@@ -11,10 +11,11 @@ from typing import IO, BinaryIO
 
 import msgpack
 
+from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import WIDE_GAP, confirm, fail, format_columns
+from agent.cli.output import WIDE_GAP, confirm, fail, format_columns, format_go_json
 from agent.cli.progress import describe_download, show_progress
 from agent.cli.snapshots.encryption import parse_recipients
 from agent.cli.snapshots.files import download, encrypted_for, open_private, open_snapshot, upload
@@ -38,7 +39,7 @@ The token of this command stays valid, as do the management tokens and those of 
 up. All other programs and agents need tokens of the snapshot afterwards.
 To rebuild a lost cluster, `lictor cluster init -restore=FILE` on a new host is simpler."""
 
-RECORD_NAMES = {
+RECORD_NAMES: dict[int, str] = {
     CommandType.NAMESPACE: "Namespace",
     CommandType.REGISTER: "Register",
     CommandType.KVS: "KVS",
@@ -68,20 +69,29 @@ RECORD_NAMES = {
     CommandType.PEERING: "Peering",
     CommandType.PEERING_TRUST_BUNDLE: "PeeringTrustBundle",
     CommandType.PEERING_SECRET: "PeeringSecret",
+    # Only Consul writes these.
+    10: "Area",
+    34: "KindServiceName",
+    42: "Resource",
 }
 
 
 def save(flags: Flags) -> int:
     """Save a snapshot; the file gets its name only after it has been verified."""
-    file = _append_to_name(_parse_file_argument(flags), flags)
-    unverified = file.with_name(file.name + ".unverified")
+    file, api = _parse_file_argument(flags), create_client(flags).within("")
+    file = _append_to_name(api, file, flags)
+    unverified = file.with_name(f"{file.name}.{os.urandom(4).hex()}.unverified")  # Two runs may overlap.
     try:
-        return _save_verified(flags, file, unverified)
-    finally:
-        unverified.unlink(missing_ok=True)
+        with handle_stop_signals():
+            try:
+                return _save_verified(api, flags, file, unverified)
+            finally:
+                unverified.unlink(missing_ok=True)
+    except StopRequested as stop:
+        stop.end_process()
 
 
-def _append_to_name(file: Path, flags: Flags) -> Path:
+def _append_to_name(api: ApiClient, file: Path, flags: Flags) -> Path:
     """Return the file name with the -append-filename parts before its extension, always in the same order."""
     wanted = {word.strip() for value in flags["append-filename"] for word in value.split(",")} - {""}
     for word in sorted(wanted.difference(_NAME_PARTS)):
@@ -90,9 +100,9 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
         return file
     if wanted == {"version"}:
         with suppress(ApiError, StopIteration):  # Tokens from Consul have operator:read for this, not agent:read.
-            servers = create_client(flags).get("/v1/operator/autopilot/health")["Servers"]
+            servers = api.get("/v1/operator/autopilot/health")["Servers"]
             return _add_suffixes(file, [next(server["Version"] for server in servers if server["Leader"])])
-    agent = create_client(flags).get("/v1/agent/self")
+    agent = api.get("/v1/agent/self")
     values = {
         "version": agent["Config"]["Version"],
         "dc": flags["datacenter"] or agent["Config"]["Datacenter"],
@@ -107,15 +117,15 @@ def _add_suffixes(file: Path, suffixes: list[str]) -> Path:
     return file.with_name(file.stem + parts + file.suffix)
 
 
-def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
+def _save_verified(api: ApiClient, flags: Flags, file: Path, unverified: Path) -> int:
     recipients = parse_recipients(flags["encrypt-to"])
     try:
-        with open(unverified, "w+b", opener=open_private) as target:
+        with open(unverified, "x+b", opener=open_private) as target:
             with (
                 encrypted_for(recipients, target, file.parent) as plain,
                 show_progress(lambda: f"Saving: {describe_download(os.fstat(plain.fileno()).st_size)}"),
             ):
-                meta = download(create_client(flags).within(""), plain, only_namespace=flags["namespace"])
+                meta = download(api, plain, only_namespace=flags["namespace"])
             target.flush()
             sync_file(target.fileno())
     except OSError as error:
@@ -165,7 +175,7 @@ def inspect(flags: Flags) -> int:
     file = _parse_file_argument(flags)
     if not flags["kvdetails"] and flags["kvfilter"]:
         print("Warning: -kvfilter has no effect without -kvdetails.", file=sys.stderr)
-    if flags["kvdepth"] < 0:
+    if flags["kvdetails"] and flags["kvdepth"] < 0:
         return fail("Error: -kvdepth must not be negative")
     keys = KeyCounts(flags["kvdepth"], flags["kvfilter"]) if flags["kvdetails"] else None
     try:
@@ -180,7 +190,7 @@ def inspect(flags: Flags) -> int:
     except ValueError as error:
         return fail(f"Error extracting snapshot data: {error}")
     if flags["format"] == "json":
-        print(json.dumps(_format_json(meta, tally, keys), indent=3))
+        print(format_go_json(_format_json(meta, tally, keys), 3))
         return 0
     head = [("ID", meta.id), ("Size", meta.size), ("Index", meta.index), ("Term", meta.term), ("Version", meta.version)]
     print("\n".join(f" {name:<12} {value}" for name, value in head) + "\n")
@@ -228,7 +238,7 @@ class KeyCounts:
 
 def _read_metadata(file: Path, source: BinaryIO) -> tuple[ArchiveMeta, IO[bytes]]:
     """Return the metadata and the records of a file. Raises OSError, ArchiveError, ValueError."""
-    if file.name != "state.bin":
+    if file.name.lower() != "state.bin":
         return read_archive(source)
     metadata_path = file.with_name("meta.json")
     metadata = json.loads(metadata_path.read_bytes()[:MAX_META])
@@ -237,8 +247,8 @@ def _read_metadata(file: Path, source: BinaryIO) -> tuple[ArchiveMeta, IO[bytes]
             int(metadata["Index"]),
             int(metadata["Term"]),
             int(metadata["Size"]),
-            int(metadata["Version"]),
-            str(metadata["ID"]),
+            int(metadata.get("Version", 1)),  # Our own servers store neither this nor the ID.
+            str(metadata.get("ID", file.absolute().parent.name)),
         )
     except (KeyError, TypeError, ValueError):
         raise ValueError(f"{metadata_path} does not describe a snapshot") from None
@@ -281,10 +291,9 @@ def count_records(state: BinaryIO, keys: KeyCounts | None = None) -> RecordCount
         unpacker.skip()  # The header.
         while True:
             start = unpacker.tell() if tally.counts else 0  # With the header, the sizes add up to the file's.
-            try:
-                kind = unpacker.unpack()
-            except msgpack.OutOfData:
+            if not (type_byte := unpacker.read_bytes(1)):
                 return tally
+            kind = type_byte[0]
             if keys is not None and kind == CommandType.KVS:
                 row = unpacker.unpack()
                 keys.add(bytes(row[b"Key"]).decode("utf-8", "replace"), unpacker.tell() - start)
