@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 
 from eventloop.tasks import Tasks
 from model.go.durations import SECOND, parse_duration
+from model.go.json import encode_json, match_fields
 from model.structs.kv import DirEntry
 
 log = logging.getLogger("lictor.lock")
@@ -359,7 +360,7 @@ class Semaphore(_SessionLock):
 
     async def _write_holders(self, slots: _Slots, holders: set[str]) -> bool:
         """Replace the holders; False if the key has changed since `slots` was read."""
-        value = json.dumps({"Limit": slots.limit, "Holders": dict.fromkeys(sorted(holders), True)}).encode()
+        value = encode_json({"Limit": slots.limit, "Holders": dict.fromkeys(sorted(holders), True)})
         return await self._api.cas(self.key, value, SEMAPHORE_FLAG, slots.modify_index)
 
     async def _ownership(self) -> AsyncIterator[bool]:
@@ -397,10 +398,10 @@ class Semaphore(_SessionLock):
 def parse_holders(value: bytes) -> tuple[int, list[str]]:
     """Parse the limit and the holders of a `.lock` key. Raises LockError for an invalid one."""
     try:
-        decoded = json.loads(value)
-        limit, holders = decoded["Limit"], decoded["Holders"] or {}
+        decoded = match_fields(json.loads(value), "Limit", "Holders")
+        limit, holders = decoded["Limit"], decoded.get("Holders") or {}
         if not isinstance(limit, int) or not isinstance(holders, dict):
             raise TypeError("not a limit and holders")
-    except (ValueError, KeyError, TypeError, RecursionError) as error:
+    except (ValueError, AttributeError, KeyError, TypeError, RecursionError) as error:
         raise LockError(f"failed to parse semaphore lock: {error}") from None
     return limit, list(holders)

@@ -125,3 +125,19 @@ def test_user_signals_end_nothing(server):
     script = f"kill -USR1 $PPID; kill -USR2 $PPID {server.process.pid}; sleep 0.2; echo done"
     result = server.cli("lock", "signals", script)
     assert (result.returncode, result.stdout) == (0, "done\n")
+
+
+def test_a_second_interrupt_reaches_the_command(server):
+    job = "from signal import *; pthread_sigmask(SIG_BLOCK, {SIGINT, SIGTERM}); print()"
+    job += "; print(sigwait({SIGINT}).name)" * 2
+    with server.running("lock", "-shell=false", "impatient", sys.executable, "-uc", job) as holder:
+        read_line(holder.stdout)
+        for _ in range(2):
+            holder.send_signal(signal.SIGINT)
+            assert read_line(holder.stdout) == "SIGINT"
+        assert holder.wait(60) == 0
+
+
+def test_a_long_script_shares_a_semaphore_with_a_client_that_writes_lower_case(server):
+    server.put(f"kv/foreign/.lock?flags={SEMAPHORE_FLAG}", {"limit": 2, "holders": {}})
+    assert server.cli("lock", "-n=2", "foreign", "echo ran #" + "x" * 70_000).stdout == "ran\n"

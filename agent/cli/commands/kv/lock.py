@@ -19,6 +19,7 @@ from agent.cli.commands.kv.keys import clean_folder
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.process_tree import KILL_AFTER, ProcessTree
+from agent.cli.terminal import shorten
 from agent.cli.watchdog import Watchdog
 from eventloop.tasks import Tasks, race
 from eventloop.threads import run_detached
@@ -42,6 +43,8 @@ WATCHDOG_DELAY = 0.5
 RELEASE_TIMEOUT = 10.0
 """Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
+MAX_COMMAND_IN_NAME = 4096
+"""Characters of the command in the session's name. A whole script may exceed the size limit of a session."""
 _ABORT_SIGNALS = (signal.SIGHUP, signal.SIGQUIT)
 """They stop the command as SIGTERM does, but the exit code is 128 plus their number."""
 _WATCHDOG_EXITED = b"Warning: the watchdog has exited; if lictor is killed or suspended now, the command runs on\n"
@@ -79,7 +82,7 @@ class _LockedCommand:
         self._flags = flags
         prefix, *self._words = flags.arguments
         prefix = prefix.removeprefix("/")
-        command_line = " ".join(self._words)
+        command_line = shorten(" ".join(self._words), MAX_COMMAND_IN_NAME)
         name = flags["name"] or f"Consul lock for '{command_line}' at '{prefix}'"
         self._api = api = HttpKv(agent, flags["monitor-retry"])
         self._lock: Lock | Semaphore
@@ -204,7 +207,10 @@ class _LockedCommand:
         """End the command's processes, while the session is still being renewed."""
         self._kill_within(KILL_AFTER)
         termination = run_detached(self._tree.terminate)
+        for number in (signal.SIGINT, signal.SIGTERM):  # To many programs, a second one means "stop at once".
+            asyncio.get_running_loop().add_signal_handler(number, _forward_signal, child, number)
         announce()  # Only now, because a full pipe or Ctrl-S blocks the output.
+        self._print_verbose(f"Terminating child pid {child.pid}")
         async with Tasks() as tasks:
             tasks.start(self._limit_grace_period_after_loss())
             await termination
@@ -213,6 +219,7 @@ class _LockedCommand:
         except TimeoutError:  # The child has become another user, or hangs in the kernel.
             print(f"Failed to kill child {child.pid}, waiting for it to exit", file=sys.stderr)
             await child.wait()
+        self._print_verbose("Child terminated")
 
     async def _limit_grace_period_after_loss(self) -> None:
         await self._lock.lost.wait()
@@ -247,6 +254,12 @@ class _LockedCommand:
         else:
             self._print_verbose("Cleanup succeeded")
         return True
+
+
+def _forward_signal(child: Process, number: int) -> None:
+    if child.returncode is None:
+        with suppress(OSError):
+            os.kill(child.pid, number)
 
 
 def _forward_suspension(tree: ProcessTree) -> None:
