@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -43,13 +44,19 @@ def read_api_config(flags: Mapping[str, Any], environment: Mapping[str, str] = o
     def read(flag: str, variable: str) -> str:
         return str(flags.get(flag) or environment.get(variable, ""))
 
+    tls: Tls | None = None
+
     def load_tls() -> Tls:
+        """Read the files anew, as they may be renewed. If they are gone, or only half replaced, the last ones apply."""
         from agent.cli.tls_options import tls_options
 
+        nonlocal tls
         try:
-            return tls_options(flags, environment)
+            tls = tls_options(flags, environment)
         except ValueError as error:
-            raise ApiError(str(error)) from None
+            if tls is None:
+                raise ApiError(str(error)) from None
+        return tls
 
     is_secure = environment.get("CONSUL_HTTP_SSL", "") in TRUE
     stored = read_stored_token(environment)
@@ -96,10 +103,19 @@ def find_token_file(flags: Mapping[str, Any], environment: Mapping[str, str] = o
 
 
 def _read_token(file: str) -> str:
+    if not file:
+        return ""
+    path = Path(file)
     try:
-        return Path(file).read_text().strip() if file else ""
+        return (path.read_text() if path.is_file() else _read_pipe(path)).strip()
     except (OSError, ValueError) as error:
         raise CommandError(f"{_CANNOT_CONNECT}: Error loading token file: {go_text(error)}") from None
+
+
+@functools.cache
+def _read_pipe(path: Path) -> str:
+    """Read a pipe only once, although a command may create several clients."""
+    return path.read_text()
 
 
 def read_bearer_token(file: str) -> str:

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 REASON_HEADER = "X-Lictor-Reason"
 """The header that explains why an agent's cluster is unavailable."""
+_RAW_BODY_PATHS = ("/v1/kv/", "/v1/event/fire/", "/v1/snapshot")
+"""Requests whose bodies are not JSON. A reverse proxy may insist on a `Content-Type`."""
 
 Params = Mapping[str, Any]
 """Query parameters. A list repeats its name, True has no value, and None, False, 0 and "" are left out."""
@@ -74,7 +76,7 @@ def parse_address(text: str, is_secure: bool = False) -> Address:
     except ValueError as error:
         raise ValueError(f"{url!r} is not an address: {error}") from None
     if parts.scheme == "unix":
-        return Address("unix", parts.netloc + parts.path)
+        return Address("unix", text.partition("://")[2].rstrip("\r\n"))  # A path may contain ? and #.
     if parts.scheme not in ("http", "https"):
         raise ValueError(f"Unknown protocol scheme: {parts.scheme}")
     if not host or port == 0:
@@ -142,6 +144,10 @@ class ApiConfig(NamedTuple):
         headers = [("X-Consul-Token", self.token)] if self.token else []
         if self.login:
             headers.append(("Authorization", basic_auth(self.login if ":" in self.login else f"{self.login}:")))
+        if method == "PUT" and path.startswith(_RAW_BODY_PATHS):
+            headers.append(("Content-Type", "application/octet-stream"))
+        elif body:
+            headers.append(("Content-Type", "application/json"))
         origin = "http://localhost" if address.scheme == "unix" else str(address)
         return Request(method, origin + self.compose_target(path, params), headers, body)
 

@@ -26,3 +26,13 @@ def test_the_index_starts_again_when_it_goes_backwards(header: bytes, expected: 
     reader.receive(b"HTTP/1.1 200 OK\r\nX-Consul-Index: %b\r\nContent-Length: 0\r\n\r\n" % header)
     assert reader.head is not None
     assert ApiResponse(200, b"", reader.head).next_index(7) == expected
+
+
+@pytest.mark.parametrize(("path", "kind"), [("/v1/kv/a", "octet-stream"), ("/v1/txn", "json")])
+def test_a_body_has_a_content_type(path: str, kind: str) -> None:
+    request = ApiConfig(Agents([LOCAL])).compose_request(LOCAL, "PUT", path, None, b"[]")
+    assert ("Content-Type", f"application/{kind}") in request.headers
+
+
+def test_the_path_of_a_socket_has_no_query_or_fragment() -> None:
+    assert parse_address("unix:///run/a?b#1").socket_path == "/run/a?b#1"
