@@ -8,6 +8,8 @@ from agent.cli.errors import CommandError
 from model.go.booleans import BOOLEANS, TRUE
 
 HELP = ("h", "help")
+_HELP_IN_DATA = ("-h", "-help", "--help")
+"""The spellings that request the help even in the place of data."""
 
 
 class UsageError(Exception):
@@ -43,11 +45,12 @@ def parse(
         if word == "--" and (remaining or mixed or not arguments):
             break
         name, has_value, value = word.removeprefix("-").removeprefix("-").partition("=")
-        is_known = name in by_name or name in HELP
+        may_be_data = bool(arguments) and "data" in names[len(arguments) : len(arguments) + 1]
+        is_known = name in by_name or (word in _HELP_IN_DATA if may_be_data else name in HELP)
         if not word.startswith("-") or word == "-" or (arguments and not mixed and not is_known):
             arguments.append(word)
             continue
-        if arguments and name in by_name and "data" in names[len(arguments) : len(arguments) + 1]:
+        if may_be_data and name in by_name:
             raise UsageError(
                 f"{word} may be a flag or the data: put flags first, and -- before data that begins with -"
             )
@@ -98,17 +101,17 @@ def _set_value(flag: Flag, value: str, values: dict[str, Any]) -> None:
         raise UsageError(f'invalid value "{value}" for flag -{flag.name}: {problem}') from None
 
 
-def _parse_int(text: str) -> int:
+def _parse_int(text: str, limit: int = 1 << 63) -> int:
     """Parse an integer as Go does: decimal, or with 0x, 0o, 0b or a leading 0 in another base."""
     digits = text[1:] if text[:1] in ("+", "-") else text
-    old_octal = digits[:1] == "0" and digits[1:].isdigit()
+    old_octal = digits[:1] == "0" and digits.replace("_", "").isdigit()
     if len(text) > 80 or not digits[:1].isdigit() or not digits.isascii():
         raise ValueError("parse error")
     try:
         number = int(text, 8 if old_octal else 0)
     except ValueError:
         raise ValueError("parse error") from None
-    if not -(1 << 63) <= number < 1 << 63:
+    if not -limit <= number < limit:
         raise ValueError("value out of range")
     return number
 
@@ -116,12 +119,7 @@ def _parse_int(text: str) -> int:
 def _parse_count(text: str) -> int:
     if text[:1] in ("+", "-"):
         raise ValueError("parse error")
-    try:
-        return _parse_int(text)
-    except ValueError as error:
-        if str(error) != "value out of range" or int(text, 0) >= 1 << 64:
-            raise
-        return int(text, 0)
+    return _parse_int(text, 1 << 64)
 
 
 def _parse_duration(text: str) -> int:

@@ -23,7 +23,7 @@ def main() -> int:
     signal.signal(signal.SIGINT, interrupt)
     _prepare_streams()
     try:
-        if "COMP_LINE" in os.environ:
+        if os.environ.get("COMP_LINE"):
             from agent.cli.completion import print_suggestions
 
             code = print_suggestions(sys.argv[1:])

@@ -5,6 +5,7 @@ import importlib
 import os
 import sys
 from collections.abc import Callable
+from itertools import dropwhile
 
 from agent.cli import help as texts
 from agent.cli.command import Command
@@ -33,6 +34,7 @@ TRACEBACK_VARIABLE = "LICTOR_TRACEBACK"
 
 def run(words: list[str]) -> int:
     """Run a command; returns its exit code."""
+    words = list(dropwhile(lambda word: not word, words))  # Such as an empty "$OPTIONS".
     if words and words[0] in VERSION_FLAGS:
         words = ["version", *words[1:]]
     if words and words[0] in (*HELP_FLAGS, "help") and find_command(words[1:])[0]:
@@ -58,6 +60,9 @@ def run(words: list[str]) -> int:
             file=sys.stdout if is_requested else sys.stderr,
         )
         return 0 if is_requested else 1
+    name, _ = find_command(list(dropwhile(lambda word: word.startswith("-"), words)))
+    if name:
+        return fail(f"Flags must follow the command: lictor {name} [options]")
     has_suggestion = _print_unknown("", words[0])
     overview = "`lictor -h` lists all commands." if has_suggestion else texts.format_overview(list_subcommands(""))
     print(overview, file=sys.stderr)
@@ -132,12 +137,16 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
 
 def _format_error(command: Command, error: Exception) -> str | None:
     """Return the message for an expected error; None for an internal one."""
+    from json import JSONDecodeError
+
     from http_client.api.protocol import ApiError
 
     if isinstance(error, CommandError):
         return str(error)
     if isinstance(error, OSError):  # Such as a full disk.
         return f"Error: {go_text(error)}"
+    if command.http and isinstance(error, JSONDecodeError):  # Such as a web server's page.
+        return f"{command.failed}: invalid JSON: {error}"
     if not isinstance(error, ApiError):
         return None
     hint = "\nlictor has them too: see `lictor namespace create -h`." if _NO_NAMESPACES in str(error) else ""

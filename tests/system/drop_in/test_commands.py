@@ -76,3 +76,34 @@ def test_an_export_by_name_reports_the_peers_that_it_cuts_off(lictor_only, serve
     assert (
         "cannot call the service: east\n" in server.cli("services", "export", "-name=db", "-consumer-peers=west").stderr
     )
+
+
+def test_a_value_may_resemble_the_help_flag(server):
+    assert server.cli("", "kv", "put", "options", "-h=db", COMP_LINE="").returncode == 0
+    assert server.send("GET", "kv/options?raw").text == "-h=db"
+
+
+def test_a_flag_before_the_command_is_no_unknown_command(server):
+    assert server.cli("-stale", "kv", "export").returncode == 1
+
+
+def test_an_export_escapes_html_and_an_empty_value_has_no_padding(server):
+    server.put("kv/r&d", b"")
+    assert r'"key": "r\u0026d"' in server.cli("kv", "export", "r&d").stdout
+    assert server.cli("kv", "get", "-detailed", "r&d").stdout.endswith("\nValue\n")
+
+
+def test_a_snapshot_is_not_written_through_a_leftover_link(server, tmp_path):
+    (tmp_path / "backup.unverified").symlink_to(tmp_path / "other")
+    assert server.cli("snapshot", "save", str(tmp_path / "backup")).returncode == 0
+    assert not (tmp_path / "other").exists()
+
+
+def test_the_snapshot_in_a_data_directory_can_be_inspected(lab):
+    server = lab.start_server(raft_snapshot_threshold=1, raft_snapshot_interval="100ms")
+
+    def inspect():
+        states = lab.folder.rglob("state.bin")
+        return any("Register" in server.cli("snapshot", "inspect", str(state)).stdout for state in states)
+
+    server.until(inspect)

@@ -126,7 +126,8 @@ def _format_metadata(pair: dict[str, Any]) -> bytes:
 
 
 def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
-    return b"".join([_format_metadata(pair), f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
+    value = _decode_value(pair, as_base64)
+    return b"".join([_format_metadata(pair), b"Value".ljust(17 if value else 0), value, b"\n"])
 
 
 def _format_line(pair: dict[str, Any], as_base64: bool, with_namespace: bool) -> bytes:

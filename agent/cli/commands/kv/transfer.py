@@ -18,7 +18,7 @@ from agent.cli.commands.kv.keys import (
 )
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import fail
+from agent.cli.output import fail, format_go_json
 from agent.cli.progress import describe_download, show_progress
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, status_error
@@ -40,7 +40,7 @@ def export(flags: Flags) -> int:
     rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
     for row, pair in zip(rows, pairs, strict=True):
         row |= {name: pair[field] for name, field in _OPTIONAL_FIELDS.items() if field in pair}
-    print(json.dumps(rows, indent="\t", ensure_ascii=False))
+    print(format_go_json(rows, "\t"))
     return 0
 
 
