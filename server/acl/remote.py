@@ -128,6 +128,9 @@ class RemoteTokens:
             reply = ACLTokenResponse()
         allow = self._settings.default_allow
         if reply.found_token is not None:
+            source = reply.source_datacenter or self._authority
+            if reply.found_token.local and source.lower() != self._datacenter.lower():
+                return CachedToken(None, self._clock())
             return CachedToken(authorizer_of(reply, self._datacenter, allow), self._clock(), True, reply.found_token)
         if secret in ("", ANONYMOUS_SECRET):
             return CachedToken(TokenAuthorizer(ANONYMOUS_ID, empty_rules(), allow), self._clock(), True)
