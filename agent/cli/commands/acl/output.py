@@ -56,6 +56,12 @@ METHOD_IN_LIST = (
 METHOD = (*METHOD_IN_LIST[:-4], "Config", *_INDEXES, "NamespaceRules?", *_TENANT)
 RULE = ("ID", "Description", "AuthMethod", "Selector", "BindType", "BindName", "BindVars?", *_INDEXES, *_TENANT)
 """The JSON fields of each kind of object, in order; those with a question mark are omitted if empty."""
+_NESTED_FIELDS = {
+    "ExpandedPolicies": POLICY,
+    "ExpandedRoles": ROLE,
+    "NodeIdentities": ("NodeName", "Datacenter"),
+    "ServiceIdentities": ("ServiceName", "Datacenters?"),
+}
 _DEFAULT_VALUES: Row = {"CreateIndex": 0, "ModifyIndex": 0, "Local": False}
 _NULLABLE = ("Datacenters", "Hash", "Config", *EXPANDED[:6])
 
@@ -65,7 +71,15 @@ def format_json(value: Any, fields: tuple[str, ...]) -> str:
     selected = (
         [_select_fields(row, fields) for row in value] if isinstance(value, list) else _select_fields(value, fields)
     )
-    text = json.dumps(selected, indent=4, ensure_ascii=False)
+    return _encode_json(selected, 4)
+
+
+def _sort_keys(config: Row) -> Any:
+    return json.loads(json.dumps(config, sort_keys=True))
+
+
+def _encode_json(value: Any, indent: int) -> str:
+    text = json.dumps(value, indent=indent, ensure_ascii=False)
     for character in "<>&\u2028\u2029":
         text = text.replace(character, f"\\u{ord(character):04x}")
     return text
@@ -80,6 +94,10 @@ def _select_fields(row: Row, fields: tuple[str, ...]) -> Row:
             continue
         if value is None and name not in _NULLABLE:
             value = _DEFAULT_VALUES.get(name, "")
+        elif value and name in _NESTED_FIELDS:
+            value = [_select_fields(item, _NESTED_FIELDS[name]) for item in value]
+        elif value and name == "Config":
+            value = _sort_keys(value)
         selected[name] = value
     return selected
 
@@ -226,7 +244,7 @@ def format_method(row: Row, meta: bool = False) -> list[str]:
     pairs += [("DisplayName", row["DisplayName"])] if row.get("DisplayName") else []
     pairs.append(("Description", row.get("Description", "")))
     pairs += [(name, row[name]) for name in ("MaxTokenTTL", "TokenLocality") if row.get(name)]
-    config = json.dumps(row.get("Config") or {}, indent=2, ensure_ascii=False, sort_keys=True)
+    config = _encode_json(_sort_keys(row.get("Config") or {}), 2)
     head = _align_pairs([*pairs, *(_index_pairs(row, False) if meta else [])], 15)
     return [*head, *_format_namespace_rules(row.get("NamespaceRules") or []), "Config:", config]
 

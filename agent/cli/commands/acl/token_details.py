@@ -98,9 +98,9 @@ def _format_synthetic_policy(policies: dict[str, Row], description: str, indent:
     """Format the policy of an identity; the agent includes it, and its description names the identity."""
     found = (policy for policy in policies.values() if policy["Description"] == description)
     rules = [policy["Rules"] for policy in found if not name or f'"{name}"' in policy["Rules"]]
-    return _format_rules(description, rules[0] if rules else "", indent)
+    return _format_rules(description, rules[0].strip("\n") if rules else "", indent)
 
 
 def _format_rules(description: str, rules: str, indent: str) -> list[str]:
-    inner = [f"{indent}\t\t\t{line}" for line in rules.strip("\n").split("\n")]
+    inner = [f"{indent}\t\t\t{line}" for line in rules.split("\n")]
     return [f"{indent}\t\tDescription: {printable(description)}", f"{indent}\t\tRules:", *inner, ""]

@@ -79,7 +79,7 @@ def test_an_expanded_token_shows_each_rule_under_its_source() -> None:
     text = "\n".join(format_expanded_token(row))
     assert (
         f"Policies:\n\tPolicy Name: p1\n\t\tID: {'p' * 36}\n\t\tDescription: first\n\t\tRules:\n"
-        '\t\t\tkey "a" {\n\t\t\t  policy = "read"\n\t\t\t}\n\nRoles:\n\tRole Name: r1\n' in text
+        '\t\t\t\n\t\t\tkey "a" {\n\t\t\t  policy = "read"\n\t\t\t}\n\t\t\t\n\nRoles:\n\tRole Name: r1\n' in text
     )
     assert (
         "\t\tService Identities:\n\t\t\tName: web (Datacenters: all)\n\t\t\t\tDescription: synthetic policy for "
