@@ -26,7 +26,7 @@ from model.feature_gates import SHARED_EXPORTS
 from model.load import USAGE
 from model.metrics import METRICS
 from model.namespaces import Stored
-from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
+from model.structs.acl import ACLTokenDeleteRequest, ACLTokenGetRequest, ACLTokenListRequest, ACLTokenSetRequest
 from model.structs.base import Query
 from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.config_rpc import ConfigDocumentsRequest, ConfigEntryRequest
@@ -221,7 +221,9 @@ def _protect_exports(context: Dispatcher, args: Wire) -> Wire:
 
 
 def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:
-    """Return whether a call changes what the primary datacenter owns: policies, roles, and all but local tokens."""
+    """Return whether a call changes policies, roles or global tokens, or reads tokens that are not replicated."""
+    if isinstance(args, ACLTokenGetRequest | ACLTokenListRequest):
+        return not context.acl.settings.token_replication and not _is_local_token_read(context, args)
     if isinstance(args, ACLTokenSetRequest) and method == "ACL.TokenSet":
         return not args.acl_token.local
     accessor = ""
@@ -230,9 +232,20 @@ def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:
     elif isinstance(args, ACLTokenDeleteRequest):
         accessor = args.token_id
     if accessor:
-        token = context.fsm.store.acl.tokens.get(accessor)
+        tokens = context.fsm.store.acl.tokens
+        token = tokens.get(tokens.stored_id(accessor))
         return token is None or not token.local
     return method in _PRIMARY_ACL_METHODS
+
+
+def _is_local_token_read(context: Dispatcher, args: ACLTokenGetRequest | ACLTokenListRequest) -> bool:
+    """Return whether a datacenter without token replication answers a read itself; it may have local tokens."""
+    tokens = context.fsm.store.acl.tokens
+    if isinstance(args, ACLTokenListRequest):  # Each datacenter has its own auth methods.
+        return len(tokens) > 0 or bool(args.auth_method)
+    if args.token_id_type == "secret":  # With `expanded`, a client agent is resolving a token.
+        return args.expanded or context.acl.is_local(args.token_id)
+    return tokens.stored_id(args.token_id) in tokens
 
 
 async def _forward_to_datacenter(

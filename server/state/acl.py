@@ -278,6 +278,7 @@ class Acl:
 
     def token(self, accessor: str, watch: Watch | None = None, namespace: Stored = "") -> tuple[ACLToken | None, int]:
         """Return a token by its accessor, and the index to wait from."""
+        accessor = self.tokens.stored_id(accessor)
         if watch is not None:
             watch.track(*topics.tracked_in(namespace, topics.token(accessor), topics.POLICIES, topics.ROLES))
         row = self.tokens.find(accessor, namespace)
@@ -315,7 +316,7 @@ class Acl:
         self, policy_id: str, watch: Watch | None = None, namespace: Stored = ""
     ) -> tuple[ACLPolicy | None, int]:
         """Return a policy by its ID, and the index to wait from."""
-        return self.policies.find(policy_id, namespace), self.policies.track(namespace, watch)
+        return self.policies.find(self.policies.stored_id(policy_id), namespace), self.policies.track(namespace, watch)
 
     def policy_by_name(
         self, name: str, watch: Watch | None = None, namespace: Stored = ""
@@ -346,7 +347,7 @@ class Acl:
 
     def role(self, role_id: str, watch: Watch | None = None, namespace: Stored = "") -> tuple[ACLRole | None, int]:
         """Return a role by its ID, and the index to wait from."""
-        row = self.roles.find(role_id, namespace)
+        row = self.roles.find(self.roles.stored_id(role_id), namespace)
         return (self._resolve_role_links(row) if row else None), self.roles.track(namespace, watch)
 
     def role_by_name(self, name: str, watch: Watch | None = None, namespace: Stored = "") -> tuple[ACLRole | None, int]:
@@ -405,7 +406,7 @@ class Acl:
         self, rule_id: str, watch: Watch | None = None, namespace: Stored = ""
     ) -> tuple[ACLBindingRule | None, int]:
         """Return a binding rule by its ID, and the index to wait from."""
-        return self.rules.find(rule_id, namespace), self.rules.track(namespace, watch)
+        return self.rules.find(self.rules.stored_id(rule_id), namespace), self.rules.track(namespace, watch)
 
     def binding_rules(
         self, method: str = "", watch: Watch | None = None, namespace: Stored = ""

@@ -19,6 +19,11 @@ Key = TypeVar("Key", bound=Hashable)
 Row = TypeVar("Row", bound=AclRow)
 
 
+def _fold_id(key: Hashable) -> tuple[str, ...]:
+    """Return the lower case of an ID that has capitals; few have."""
+    return (key.lower(),) if isinstance(key, str) and key != key.lower() else ()
+
+
 class AclTable(Table[Key, Row]):
     """The rows of one kind in all namespaces.
 
@@ -34,6 +39,13 @@ class AclTable(Table[Key, Row]):
         self._part = part
         self._tracks = tracks
         self._by_namespace = self.add_index(lambda row: (row.namespace,))
+        self._by_folded_id = self.add_index(lambda row: _fold_id(key_of(row)))
+
+    def stored_id(self: "AclTable[str, Row]", given: str) -> str:
+        """Return an ID as its row spells it: requests ignore the case of IDs, while commands do not."""
+        if given in self:
+            return given
+        return str(min(self._by_folded_id.keys.get(given.lower(), ()), default=given.lower()))
 
     def find(self, key: Key, namespace: Stored) -> Row | None:
         """Return the row with a key if it is in a namespace, or for "*" in any."""

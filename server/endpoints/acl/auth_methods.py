@@ -177,7 +177,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
             raise RpcError(f"cannot find binding rule {rule.id}")
         if rule.auth_method not in ("", existing.auth_method):
             raise RpcError("the AuthMethod field of an Binding Rule is immutable")
-        rule = msgspec.structs.replace(rule, auth_method=existing.auth_method)
+        rule = msgspec.structs.replace(rule, id=existing.id, auth_method=existing.auth_method)
     else:
         rule = msgspec.structs.replace(rule, id=generate_id(context, acl.rules))
     if not rule.auth_method:

@@ -15,6 +15,7 @@ from model.acl.rules import RulesError, parse_rules
 from model.commands import CommandType
 from model.errors import InvalidAccessLevel, InvalidACLResource, RpcError
 from model.go.text import go_quote
+from model.names import AclName
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthorizationResponse,
@@ -70,7 +71,7 @@ def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | N
     """Return all policies, without their rules, by name."""
     call = require_acl(context, args, "read", args.namespace, may_be_any=True)
     rows, index = context.fsm.store.acl.all_policies(watch, call.namespace)
-    policies = sorted(readable_rows(call, rows), key=lambda policy: (policy.namespace, policy.name))
+    policies = sorted(readable_rows(call, rows), key=lambda policy: (policy.namespace, AclName(policy.name)))
     stubs = [ACLPolicyListStub(**{name: getattr(policy, name) for name in _STUB_FIELDS}) for policy in policies]
     return ACLPolicyListResponse(policies=stubs or None, index=index, results_filtered_by_acls=len(stubs) < len(rows))
 
@@ -144,11 +145,11 @@ async def authorize(context: Context, args: RemoteACLAuthorizationRequest) -> li
     accesses = {**ACCESSES, **_NAMESPACE_ACCESSES} if context.fsm.store.namespaces.enabled else ACCESSES
     decisions = []
     for request in args.requests or ():
-        resource, access = cast(Resource, request.resource), cast(Access, request.access)
+        resource, access = cast(Resource, request.resource), cast(Access, request.access.lower())
         if resource not in accesses:
             raise InvalidACLResource(go_quote(resource))
         if access not in accesses[resource]:
-            raise InvalidAccessLevel.with_text(f"{InvalidAccessLevel.TEXT} {resource} resource: {access}")
+            raise InvalidAccessLevel.with_text(f"{InvalidAccessLevel.TEXT} {resource} resource: {request.access}")
         _, authz = scope(context, args, request.namespace or args.namespace, may_be_any=True)
         allow = authz.allowed(resource, access, request.segment)
         decisions.append(ACLAuthorizationResponse(**msgspec.structs.asdict(request), allow=allow))

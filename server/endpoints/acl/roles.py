@@ -6,6 +6,7 @@ from model.acl.hashes import role_hash
 from model.acl.templates import templated_policies
 from model.commands import CommandType
 from model.errors import RpcError
+from model.names import AclName
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLRole,
@@ -25,6 +26,7 @@ from server.endpoints.acl.validation import (
     assign_id,
     check_confined,
     check_role_name,
+    has_link,
     normalize_links,
     normalize_node_identities,
     normalize_service_identities,
@@ -60,10 +62,10 @@ def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) 
     if args.policy:
         check_uuid(args.policy, "role")
     rows, index = context.fsm.store.acl.all_roles(watch, call.namespace)
-    roles = sorted(readable_rows(call, rows), key=lambda role: (role.namespace, role.name))
+    roles = sorted(readable_rows(call, rows), key=lambda role: (role.namespace, AclName(role.name)))
     is_filtered = len(roles) < len(rows)
     if args.policy:
-        roles = [role for role in roles if any(link.id == args.policy for link in role.policies or ())]
+        roles = [role for role in roles if has_link(role.policies, args.policy)]
     return ACLRoleListResponse(roles=roles or None, index=index, results_filtered_by_acls=is_filtered)
 
 

@@ -13,7 +13,7 @@ from model.commands import CommandType
 from model.errors import TOKEN_NOT_FOUND, ACLNotFound, BootstrapNotAllowed, PermissionDenied, RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
-from model.names import AclName
+from model.names import AclName, ServiceName
 from model.namespaces import ANY_NAMESPACE, check_name, resolve
 from model.store import topics
 from model.store.watches import Watch
@@ -42,6 +42,7 @@ from server.endpoints.acl.validation import (
     check_enabled,
     check_links,
     generate_id,
+    has_link,
     is_reserved,
     is_uuid,
     normalize_links,
@@ -56,7 +57,7 @@ from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import confirm_leadership, propose
-from server.state.acl import check_uuid, is_expired, method_key
+from server.state.acl import WRONG_RESET_INDEX, check_uuid, is_expired, method_key
 
 log = logging.getLogger("lictor.acl")
 
@@ -117,8 +118,8 @@ def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None
         for token in tokens
         if not is_expired(token, now)
         and (args.include_local if token.local else args.include_global)
-        and (not args.policy or any(link.id == args.policy for link in token.policies or ()))
-        and (not args.role or any(link.id == args.role for link in token.roles or ()))
+        and (not args.policy or has_link(token.policies, args.policy))
+        and (not args.role or has_link(token.roles, args.role))
         and (not args.service_name or _has_service_identity(token, args.service_name))
         and (not args.auth_method or _is_of_method(token, args))
     ]
@@ -137,7 +138,7 @@ def _shows_secret(token: ACLToken, authz: Authorizer) -> bool:
 
 
 def _has_service_identity(token: ACLToken, service: str) -> bool:
-    return any(identity.service_name == service for identity in token.service_identities or ())
+    return any(identity.service_name == ServiceName(service) for identity in token.service_identities or ())
 
 
 def _to_stub(token: ACLToken, authz: Authorizer) -> ACLTokenListStub:
@@ -213,7 +214,7 @@ def _check_custom_id(context: Context, name: str, custom_id: str) -> None:
         raise RpcError(f"Invalid Token: {name} - not a valid UUID")
     if is_reserved(custom_id):
         raise RpcError(f'Invalid Token: {name} - UUIDs with the prefix "{RESERVED_PREFIX}" are reserved')
-    if custom_id in acl.tokens or acl.token_by_secret(custom_id) is not None:
+    if acl.tokens.stored_id(custom_id) in acl.tokens or acl.token_by_secret(custom_id) is not None:
         raise RpcError(f"Invalid Token: {name} is already in use")
 
 
@@ -267,12 +268,19 @@ def _apply_update(context: Context, token: ACLToken) -> ACLToken:
         raise RpcError(f"Cannot change AuthMethod of {token.accessor_id}")
     if token.service_account not in ("", stored.service_account):
         raise RpcError(f"Cannot change ServiceAccount of {token.accessor_id}")
-    if token.expiration_ttl or (token.expiration_time is not None and token.expiration_time != stored.expiration_time):
+    if token.expiration_ttl or _expiration_instant(token) not in (None, _expiration_instant(stored)):
         raise RpcError(f"Cannot change expiration time of {token.accessor_id}")
     return msgspec.structs.replace(token, **{name: getattr(stored, name) for name in _IMMUTABLE_FIELDS})
 
 
+def _expiration_instant(token: ACLToken) -> tuple[int, int] | None:
+    """Return when a token expires, regardless of the time zone; None if it does not say."""
+    end = token.expiration_time
+    return None if end is None or end.is_zero else (end.seconds, end.nanoseconds)
+
+
 _IMMUTABLE_FIELDS = (
+    "accessor_id",
     "secret_id",
     "auth_method",
     "auth_method_namespace",
@@ -331,11 +339,10 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
 async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     """Create another token with the same permissions."""
     namespace = require_writable(context, args, args.acl_token.namespace or args.namespace)
+    check_uuid(args.acl_token.accessor_id, "token")
     original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id, namespace=namespace)
     if original is None or is_expired(original, context.now_nanoseconds()):
         raise ACLNotFound.with_text(TOKEN_NOT_FOUND)
-    if original.accessor_id == ANONYMOUS_ID:
-        raise RpcError("The anonymous token may not be cloned")
     if original.auth_method:
         raise RpcError("Cannot clone a token created from an auth method")
     clone = msgspec.structs.replace(
@@ -376,15 +383,20 @@ async def bootstrap(context: Context, args: ACLInitialTokenBootstrapRequest) -> 
     """
     check_enabled(context)
     acl = context.fsm.store.acl
+    last_index = acl.bootstrap_index()
+    reset_index = _read_reset_index(context) if last_index else 0
+    if last_index and not reset_index:
+        raise BootstrapNotAllowed.with_text(f"{BootstrapNotAllowed.TEXT} (reset index: {last_index})")
+    if reset_index != last_index:
+        raise RpcError(f"{WRONG_RESET_INDEX} (specified {reset_index}, reset index: {last_index})")
     custom_secret = args.bootstrap_secret
     if custom_secret:
         if problem := uuid_problem(custom_secret):
             raise RpcError(problem)
         _check_custom_id(context, "SecretID", custom_secret)  # Before the reset file is used up.
-    last_index = acl.bootstrap_index()
-    reset_index = _consume_reset_index(context) if last_index else 0
-    if last_index and not reset_index:
-        raise BootstrapNotAllowed.with_text(f"{BootstrapNotAllowed.TEXT} (reset index: {last_index})")
+    if reset_index and (reset_file := context.acl.settings.reset_file) is not None:
+        with contextlib.suppress(OSError):
+            reset_file.unlink()
     secret = custom_secret or generate_id(context, acl.tokens_by_secret)
     token = management_token(context.uuid(), secret, _BOOTSTRAP_TOKEN, context.now_nanoseconds())
     created = await propose(
@@ -399,8 +411,8 @@ async def bootstrap(context: Context, args: ACLInitialTokenBootstrapRequest) -> 
 _BOOTSTRAP_TOKEN = "Bootstrap Token (Global Management)"
 
 
-def _consume_reset_index(context: Context) -> int:
-    """Read and delete the reset file; returns 0 when there is none, or no number in it."""
+def _read_reset_index(context: Context) -> int:
+    """Read the reset file; returns 0 when there is none, or no number in it."""
     path = context.acl.settings.reset_file
     if path is None:
         return 0
@@ -415,8 +427,6 @@ def _consume_reset_index(context: Context) -> int:
     if not (text.isascii() and text.isdigit()):
         log.error("failed to parse the bootstrap reset index in %s", path.name)
         return 0
-    with contextlib.suppress(OSError):
-        path.unlink()
     return int(text)
 
 

@@ -134,7 +134,7 @@ def generate_id(context: Context, existing: Table[str, Any] | SecondaryIndex[str
 
 
 def assign_id(context: Context, row: Named, table: AclTable[str, Named], same_name: Named | None, kind: str) -> Named:
-    """Return a new policy or role with a generated ID, and one that replaces another unchanged.
+    """Return a new policy or role with a generated ID, and one that replaces another with its stored ID.
 
     Raises RpcError if its ID is unknown, or if `same_name`, the stored row with its name, is another one.
     """
@@ -145,6 +145,7 @@ def assign_id(context: Context, row: Named, table: AclTable[str, Named], same_na
         return msgspec.structs.replace(row, id=generate_id(context, table))
     if not is_uuid(row.id):
         raise RpcError(f"{title} ID invalid UUID")
+    row = msgspec.structs.replace(row, id=table.stored_id(row.id))
     if table.find(row.id, row.namespace) is None:
         raise RpcError(f"cannot find {kind} {row.id}")
     if same_name is not None and same_name.id != row.id:
@@ -166,11 +167,8 @@ def normalize_service_identities(
                 f"Service identity {go_quote(name)} has an invalid name. "
                 "Only lowercase alphanumeric characters, '-' and '_' are allowed"
             )
-        before = merged.get(name)
-        if before is not None:
-            datacenters = dict.fromkeys((*(before.datacenters or ()), *(identity.datacenters or ())))
-            identity = msgspec.structs.replace(identity, datacenters=list(datacenters) or None)
-        merged[name] = identity
+        datacenters = {*(merged.get(name, identity).datacenters or ()), *(identity.datacenters or ())}
+        merged[name] = msgspec.structs.replace(identity, datacenters=sorted(datacenters) or None)
     return list(merged.values()) or None
 
 
@@ -206,6 +204,11 @@ def _is_valid_name(name: str) -> bool:
     return len(name) <= MAX_IDENTITY_NAME and _IDENTITY_NAME.fullmatch(name) is not None
 
 
+def has_link(links: Sequence[ACLLink] | None, linked_id: str) -> bool:
+    """Return whether one of the links has an ID, ignoring case."""
+    return any(link.id.lower() == linked_id.lower() for link in links or ())
+
+
 def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str, namespace: Stored = "") -> None:
     """Raise RpcError when a link by ID refers to no "policy" or "role" in a namespace."""
     for link in links or ():
@@ -215,7 +218,7 @@ def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str, namespace:
             check_uuid(link.id, kind)
         except RpcError as error:
             raise error.prefixed(f"Error looking up {kind} for ID: {go_quote(link.id)}: ") from None
-        if (acl.policies if kind == "policy" else acl.roles).find(link.id, namespace) is None:
+        if (acl.policy if kind == "policy" else acl.role)(link.id, namespace=namespace)[0] is None:
             raise RpcError(f"No such ACL {kind} with ID {go_quote(link.id)}")
 
 
@@ -233,6 +236,7 @@ def normalize_links(
             if row is None:
                 raise RpcError(f"No such ACL {kind} with name {go_quote(link.name)}")
             link = msgspec.structs.replace(link, id=row.id)
+        linked_id = (acl.policies if kind == "policy" else acl.roles).stored_id(link.id)
         # Names are filled in when the links are read: they may change.
-        normalized.setdefault(link.id, msgspec.structs.replace(link, name=""))
+        normalized.setdefault(linked_id, ACLLink(id=linked_id))
     return list(normalized.values()) or None

@@ -73,6 +73,17 @@ def test_an_expanded_token_names_its_empty_defaults(server):
     assert (token["NamespaceDefaultPolicyIDs"], token["NamespaceDefaultRoleIDs"]) == (None, None)
 
 
+def test_nested_fields_and_rules_are_printed_like_consuls(server):
+    server.put("acl/policy", {"Name": "spaced", "Rules": '\nacl = "read"\n'})
+    token = run_acl(server, "token", "create", "-policy-name=spaced", "-service-identity=web:dc2,dc1")
+    assert list(token["ServiceIdentities"][0].items()) == [("ServiceName", "web"), ("Datacenters", ["dc1", "dc2"])]
+    read = ("token", "read", f"-accessor-id={token['AccessorID']}", "-expanded")
+    assert run_acl(server, *read)["ExpandedPolicies"][0]["Datacenters"] is None
+    assert 'Rules:\n\t\t\t\n\t\t\tacl = "read"\n\t\t\t\n' in server.cli("acl", *read).stdout
+    config = run_acl(server, "auth-method", "read", "-name=jobs")["Config"]
+    assert list(config) == sorted(config)
+
+
 def test_the_version_in_a_snapshot_name_needs_no_right_for_the_agent(server, tmp_path):
     token = server.create_token('acl = "write" operator = "read"')
     server.until(lambda: server.get("operator/autopilot/health"))

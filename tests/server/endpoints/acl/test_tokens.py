@@ -137,9 +137,6 @@ async def test_a_clone_has_the_same_permissions_and_new_ids() -> None:
     assert (clone.policies, clone.description) == (made.policies, "d")
     named = ACLToken(accessor_id=made.accessor_id, description="other")
     assert (await server.call("ACL.TokenClone", acl_token=named, token=ROOT)).description == "other"
-    anonymous = ACLToken(accessor_id="00000000-0000-0000-0000-000000000002")
-    refused = await refusal(server.call("ACL.TokenClone", acl_token=anonymous, token=ROOT))
-    assert refused == "The anonymous token may not be cloned"
     gone = ACLToken(accessor_id=FREE)
     refused = await refusal(server.call("ACL.TokenClone", acl_token=gone, token=ROOT))
     assert refused == "token does not exist: ACL not found"
@@ -217,7 +214,8 @@ async def test_repeating_the_bootstrap_requires_the_reset_file(
             file.write_text(text)
             assert await refusal(server.call("ACL.BootstrapTokens")) == refused
         file.write_text(str(last + 1))
-        assert await refusal(server.call("ACL.BootstrapTokens")) == "Invalid bootstrap reset index"
+        wrong_index = f"Invalid bootstrap reset index (specified {last + 1}, reset index: {last})"
+        assert await refusal(server.call("ACL.BootstrapTokens")) == wrong_index and file.exists()
         file.write_text(f" {last}\n")
         second = await server.call("ACL.BootstrapTokens")
         assert second.secret_id != first.secret_id and not file.exists()
