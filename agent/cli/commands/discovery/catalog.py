@@ -106,6 +106,9 @@ def services(flags: Flags) -> int:
         print("No services match the given query - try expanding your search.", file=sys.stderr)
         return 0
     width = max(len(printable(name)) for name in tags_by_name) + WIDE_GAP
-    for name, tags in sorted(tags_by_name.items()):
-        print(printable(name).ljust(width) + printable(",".join(sorted(tags))) if flags["tags"] else printable(name))
+    lines = (
+        printable(name).ljust(width) + printable(",".join(sorted(tags))) if flags["tags"] else printable(name)
+        for name, tags in sorted(tags_by_name.items())
+    )
+    print("\n".join(lines).rstrip())
     return 0

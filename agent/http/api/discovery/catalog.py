@@ -233,7 +233,7 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
         only_passing = request.has("passing") and request.param("passing").lower() not in FALSE
         args = msgspec.structs.replace(args, sameness_group=group, only_passing=only_passing)
     streaming = bool(args.min_query_index) or request.wants_cached
-    streaming = streaming and not request.has("near") and not ingress
+    streaming = streaming and not (args.source.node or ingress or args.merge_central_config)
     streaming = streaming and request.agent.config.use_streaming_backend
     since = args.min_query_index if request.has(BLOCKS.name) else None
     return ReadPlan(

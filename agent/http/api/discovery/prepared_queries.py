@@ -11,6 +11,7 @@ from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta
 from agent.http.tenants import confirm_tenants
 from model.codec.bare_json import to_bare_json
 from model.errors import QueryNotFound, RpcError
+from model.go.ip import parse_ip
 from model.go.json import encode_json, to_json
 from model.namespaces import NAMESPACES_IN_JSON, spelled
 from model.structs.base import Meta
@@ -48,7 +49,8 @@ EXECUTED = {
 def _error_response(error: RpcError, request: ApiRequest, headers: bool = True) -> ApiResponse:
     response = rpc_error(error)
     if isinstance(error, QueryNotFound):
-        response = ApiResponse(QueryNotFound.TEXT.encode(), 500 if request.wants_cached else 404, TEXT)
+        is_cached = request.wants_cached and request.rest.endswith("execute")
+        response = ApiResponse(QueryNotFound.TEXT.encode(), 500 if is_cached else 404, TEXT)
     if headers:
         response.headers |= meta_headers(Meta(), request, consistency=False)
     return response
@@ -73,7 +75,7 @@ async def create(request: ApiRequest) -> Any:
     return {"ID": await request.call("PreparedQuery.Apply", args)}
 
 
-def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequest:
+def _execute_request(request: ApiRequest, name: str, connect: str = "") -> PreparedQueryExecuteRequest:
     options = request.query_options()
     limit = parse_signed(request.param("limit"), prefix="Bad limit: ") if request.param("limit") else 0
     config = request.agent.config
@@ -83,7 +85,7 @@ def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequ
         limit=limit,
         source=_distance_source(request),
         agent=agent,
-        connect=parse_bool(request.param("connect"), prefix="Error parsing 'connect' value: "),
+        connect=parse_bool(connect, prefix="Error parsing 'connect' value: "),
         **options,
     )
 
@@ -98,7 +100,7 @@ def _distance_source(request: ApiRequest) -> QuerySource:
     if near.node != "_ip" and (near.node or request.wants_cached):
         return near
     forwarded = request.headers.get("X-Forwarded-For", "").partition(",")[0].strip()
-    return msgspec.structs.replace(near, ip=forwarded or request.remote)
+    return msgspec.structs.replace(near, ip=forwarded if parse_ip(forwarded) is not None else request.remote)
 
 
 def _instance_row(row: CheckServiceNode) -> dict[str, Any]:
@@ -133,13 +135,13 @@ async def read(request: ApiRequest) -> ApiResponse:
     """A prepared query, its results (`/execute`), or its rendered template (`/explain`)."""
     name, _, verb = request.rest.rpartition("/")
     try:
-        if name and verb == "execute":
-            args = _execute_request(request, name)
+        if verb == "execute":
+            args = _execute_request(request, name or verb, request.param("connect"))
             return await request.answer(
                 "PreparedQuery.Execute", args, lambda reply: _compose_result(request, reply), cached=True, fresh=False
             )
-        if name and verb == "explain":
-            reply = await request.call("PreparedQuery.Explain", _execute_request(request, name))
+        if verb == "explain":
+            reply = await request.call("PreparedQuery.Explain", _execute_request(request, name or verb))
             return _compose_response(request, reply, {"Query": to_json(reply.query)})
         get_args = PreparedQuerySpecificRequest(query_id=request.rest, **request.query_options())
         stored = await request.call("PreparedQuery.Get", get_args)

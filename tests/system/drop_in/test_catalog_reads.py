@@ -1,0 +1,38 @@
+"""Reads of the catalog and of prepared queries with unusual parameters."""
+
+import json
+
+import pytest
+
+
+@pytest.fixture(scope="module")
+def agent(shared_lab):
+    return shared_lab.start_server()
+
+
+@pytest.mark.parametrize(("parameter", "backend"), [("near=", "streaming"), ("merge-central-config", "blocking-query")])
+def test_parameters_decide_the_backend(agent, parameter, backend):
+    headers = agent.send("GET", f"health/service/consul?index=1&{parameter}").headers
+    assert headers["X-Consul-Query-Backend"] == backend
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["missing/explain?cached", "missing/explain?connect=x", "00000000-0000-4000-8000-000000000001?cached", "execute"],
+)
+def test_a_missing_query_is_not_found(agent, path):
+    assert agent.send("GET", f"query/{path}").status == 404
+
+
+def test_an_invalid_forwarded_address_yields_to_that_of_the_client(agent):
+    for node in ("client", agent.settings["node_name"]):
+        row = {"Node": node, "Address": "127.0.0.1", "Service": {"Service": "web"}, "SkipNodeUpdate": True}
+        agent.put("catalog/register", row)
+    agent.call("POST", "query", {"Name": "nearest", "Service": {"Service": "web", "Near": "_ip"}})
+    response = agent.send("GET", "query/nearest/execute", headers={"X-Forwarded-For": "unknown"})
+    assert json.loads(response.text)["Nodes"][0]["Node"]["Node"] == "client"
+
+
+def test_the_list_of_tags_does_not_end_with_spaces(agent):
+    output = agent.cli("catalog", "services", "-tags").stdout
+    assert output.startswith("consul") and not output.endswith(" \n")
