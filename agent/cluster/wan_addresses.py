@@ -32,11 +32,12 @@ T = TypeVar("T")
 
 TRANSLATED_TAG = "lictor-translated"
 """The tag of the address that DNS uses for a translated node, unless that has one for the requested family."""
+_WAN_TAGS = ("wan", "wan_ipv6", "wan_ipv4")
 
 
 def wan_address(address: str, tagged: Mapping[str, str] | None) -> str:
     """Return the address of a node or service for other datacenters."""
-    return next(filter(None, map((tagged or {}).get, ("wan", "wan_ipv6", "wan_ipv4"))), address)
+    return next(filter(None, map((tagged or {}).get, _WAN_TAGS)), address)
 
 
 def _wan_endpoint(address: str, port: int, tagged: Mapping[str, ServiceAddress] | None) -> tuple[str, int]:
@@ -49,7 +50,7 @@ def _wan_endpoint(address: str, port: int, tagged: Mapping[str, ServiceAddress] 
 
 def _wan_as_lan(tagged: Mapping[str, T]) -> dict[str, T]:
     """Return tagged addresses for DNS, which answers by address family, and only reads the `lan_` tags."""
-    if not any(tag.startswith("wan") for tag in tagged):
+    if not any(tag in tagged for tag in _WAN_TAGS):
         return dict(tagged)
     return {f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged}
 

@@ -16,7 +16,7 @@ from agent.cluster.cache import Cache, CacheControl, FollowedReply
 from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import valid_ttl
-from agent.dns.rotation import Endpoint, Rotation, find_rotation, value_of
+from agent.dns.rotation import Endpoint, Rotation, find_rotation, in_datacenter, value_of
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, A, Labels, Question, Record, Reply, labels_of, text_of
 from model.errors import (
     InvalidNamespace,
@@ -183,14 +183,15 @@ class Resolver:
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response if it came from a recursor."""
         name, kind = question.name, question.kind
-        if len(name) > 1 and name[-1].lower() == b"arpa" and name[-2].lower() in (b"in-addr", b"ip6"):
+        is_arpa = bool(name) and name[-1].lower() == b"arpa"
+        if is_arpa and len(name) > 1 and name[-2].lower() in (b"in-addr", b"ip6"):
             with self._optional("the name of an address"):
                 if await self._resolve_reverse(reply, name):
                     return None
             return await self._recurse(reply, packet, udp, wire.SERVFAIL)
         zone = self._find_zone(name)
         if not zone:
-            return await self._recurse(reply, packet, udp, wire.REFUSED)
+            return await self._recurse(reply, packet, udp, wire.SERVFAIL if is_arpa else wire.REFUSED)
         if kind == wire.AXFR:
             reply.rcode = wire.NOTIMP
         elif kind == wire.SOA:
@@ -240,7 +241,7 @@ class Resolver:
         namespace = DEFAULT_NAMESPACE if self._namespace else ""
         parsed = names.ParsedName("service", "consul", "", self.config.datacenter, namespace=namespace)
         servers = await self._read_service(parsed)
-        rotation = find_rotation(servers, self.config, SRV)
+        rotation = find_rotation(servers, parsed.datacenter, self.config, SRV)
         self._turns = max(self._turns, rotation.turns)
         for instance in (endpoint.instance for endpoint in rotation.order(self._turn, MAX_NAME_SERVERS)):
             assert instance.node is not None
@@ -323,18 +324,20 @@ class Resolver:
 
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
         """Return the records of a host name that is registered in place of an address."""
-        if ask.aliases <= 0:
-            return []
         zone = self._find_zone(host)
         if not zone:
             self._sources.add(_UNWATCHED)
             return await recursors.addresses(host, ask.kind, self.config)
+        if ask.aliases <= 0:
+            return []
         reply, alias = Reply(), _Lookup(host, ANY, host[-len(zone) :], ask.size, ask.client, ask.aliases - 1)
         with self._optional(text_of(host)):
             await self._resolve_name(reply, alias)
         return reply.answers
 
     async def _resolve_node(self, reply: Reply, ask: _Lookup, parsed: names.ParsedName) -> None:
+        if ask.kind not in records.NODE_TYPES:
+            return
         dns = self.config.dns
         args = NodeSpecificRequest(
             node=parsed.name.lower(), datacenter=parsed.datacenter, allow_stale=dns.allow_stale, peer_name=parsed.peer
@@ -422,11 +425,11 @@ class Resolver:
     async def _find_instances(self, parsed: names.ParsedName, kind: int) -> Rotation:
         """Return the healthy instances that a name stands for, for a query type."""
         service = await self._read_service(parsed)
-        rotation = find_rotation(service, self.config, kind, parsed.port)
+        rotation = find_rotation(service, parsed.datacenter, self.config, kind, parsed.port)
         has_default_group = service.value.has_default_group
         if not rotation.exists and parsed.fallback_tag:
             service = await self._read_service(parsed._replace(tag=parsed.fallback_tag))
-            rotation = find_rotation(service, self.config, kind)
+            rotation = find_rotation(service, parsed.datacenter, self.config, kind)
         if not rotation.exists and has_default_group and not parsed.sameness_group:
             return await self._find_instances(parsed._replace(sameness_group=DEFAULT_GROUP), kind)
         return rotation
@@ -434,8 +437,9 @@ class Resolver:
     async def _read_service(self, parsed: names.ParsedName) -> CachedReply:
         """Read the instances of a service, or of its proxies or gateways. Raises RpcError."""
         read = self._read if self._cache is None else self._read_cache
-        service = await read("Health.ServiceNodes", self._service_args(parsed))
-        if self._cache is None and service.value.refused:
+        args = self._service_args(parsed)
+        service = await read("Health.ServiceNodes", args)
+        if service.value.refused and (self._cache is None or args.ingress):  # Consul's streams only leave rows out.
             raise PermissionDenied()
         return service
 
@@ -490,7 +494,9 @@ class Resolver:
             except DurationError:
                 log.warning("ignored the invalid TTL of a prepared query: query=%s", parsed.name)
         if rpc_reply.nodes:
-            rotation = Rotation(list(map(Endpoint, rpc_reply.nodes)), ask.kind).for_name(wire.pack_name(ask.name))
+            datacenter = rpc_reply.datacenter or parsed.datacenter
+            endpoints = [Endpoint(in_datacenter(row, datacenter)) for row in rpc_reply.nodes]
+            rotation = Rotation(endpoints, ask.kind).for_name(wire.pack_name(ask.name))
             await self._add_instances(reply, ask, rotation.endpoints, ttl)
         else:
             self._add_negative_answer(reply, ask.zone)
@@ -579,7 +585,7 @@ class Resolver:
         reply.authoritative = reply.edns = False
         if not self.config.recursors:
             reply.rcode = otherwise
-            reply.recursion_available = otherwise == wire.SERVFAIL
+            reply.recursion_available = reply.edns = otherwise == wire.SERVFAIL
             return None
         response = await recursors.forward_query(packet, self.config, udp)
         if response is None:

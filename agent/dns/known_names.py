@@ -80,9 +80,11 @@ class KnownNames:
         if read.parsed.kind == "node":
             found = value_of(reply, config).node_services
             if found is None or found.node is None:
+                if kind not in records.NODE_TYPES:
+                    return None
                 return self._answer_negatively(packet, name, opt, known, reply, wire.NXDOMAIN)
             return self._answer_node(packet, found.node, reply)
-        rotation = find_rotation(reply, config, kind, read.parsed.port).for_name(name)
+        rotation = find_rotation(reply, read.parsed.datacenter, config, kind, read.parsed.port).for_name(name)
         if not rotation.endpoints:
             if not rotation.exists and (read.parsed.fallback_tag or reply.value.has_default_group):
                 return None

@@ -29,9 +29,7 @@ IPV6_TAG = "ipv6"
 
 
 class ParsedName(NamedTuple):
-    """A parsed name. `kind` is one of KINDS, "apex" for the zone itself, "empty" for an existing name without records,
-    or "" for one that does not exist.
-    """
+    """A parsed name. `kind` is one of KINDS, "apex" for the zone itself, or "" for a name that does not exist."""
 
     kind: str
     name: str = ""
@@ -59,26 +57,31 @@ def parse(labels: list[str], own_datacenter: str) -> ParsedName:
     if not labels:
         return ParsedName("apex")
     lower = [label.lower() for label in labels]
-    for position in range(len(lower) - 1, max(-1, len(lower) - 4), -1):
-        if lower[position] in KINDS and position >= 0:
-            scope, qualifier = lower[position + 1 :], lower[position + 2 :]
-            if qualifier == ["dc"] and lower[position] == "virtual":
-                scope = []  # Virtual addresses are always those of this datacenter.
-            elif qualifier == ["dc"] and lower[position] != "query":
-                scope = scope[:1]
-            elif qualifier == ["peer"] and lower[position] in ("service", "node"):
-                return _parse_kind(lower[position], labels[:position], own_datacenter)._replace(peer=scope[0])
-            elif qualifier == ["peer"] and lower[position] == "virtual":
-                scope = scope[:1]
-            if len(scope) > 1:
-                return ParsedName("")
-            if lower[position] == "virtual" and labels[:position]:
-                return _parse_virtual(labels[:position], own_datacenter, scope[0] if scope else "")
-            datacenter = scope[0] if scope else own_datacenter
-            return _parse_kind(lower[position], labels[:position], datacenter)
-    if 2 <= len(lower) <= 4 and lower[0].startswith("_") and lower[1].startswith("_"):
-        return parse([*labels[:2], "service", *labels[2:]], own_datacenter)
+    if kinds := [position for position, label in enumerate(lower) if label in KINDS]:
+        end = kinds[-1]
+        return _parse_in_scope(lower[end], labels[:end], lower[end + 1 :], own_datacenter)
+    if underscored := [position for position, label in enumerate(lower) if label.startswith("_")]:
+        end = max(underscored[:2]) + 1  # `service` may be left out after `_<name>` or `_<name>._<tag>`.
+        return _parse_in_scope("service", labels[:end], lower[end:], own_datacenter)
     return ParsedName("")
+
+
+def _parse_in_scope(kind: str, labels: list[str], scope: list[str], own_datacenter: str) -> ParsedName:
+    """Parse the labels before a kind. `scope` has those after it, in lower case."""
+    match kind, scope:
+        case (_, []) | ("virtual", [_, "dc"]):  # Virtual addresses are always those of this datacenter.
+            datacenter, peer = own_datacenter, ""
+        case ("virtual", [peer]) | ("service" | "node" | "virtual", [peer, "peer"]):
+            datacenter = own_datacenter
+        case (_, [datacenter]) | ("addr", [datacenter, *_]):  # An address is the same in any scope.
+            peer = ""
+        case (_, [datacenter, "dc"]) if kind != "query":
+            peer = ""
+        case _:
+            return ParsedName("")
+    if kind == "virtual" and labels:
+        return _parse_virtual(labels, datacenter, peer)
+    return _parse_kind(kind, labels, datacenter)._replace(peer=peer)
 
 
 def parse_with_namespaces(labels: list[str], own_datacenter: str, prefer_namespace: bool = False) -> ParsedName:
@@ -159,8 +162,6 @@ def _parse_virtual(labels: list[str], datacenter: str, peer: str) -> ParsedName:
 def _parse_kind(kind: str, labels: list[str], datacenter: str) -> ParsedName:
     if not labels:
         return ParsedName("")
-    if kind == "node" and len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
-        return ParsedName("empty")
     if kind == "query" and len(labels) > 1 and labels[0].startswith("_") and labels[-1].startswith("_"):
         return ParsedName(kind, ".".join(labels[:-1])[1:], "", datacenter)  # The usual form of SRV names.
     if kind in ("node", "query"):
@@ -168,8 +169,6 @@ def _parse_kind(kind: str, labels: list[str], datacenter: str) -> ParsedName:
     if kind == "addr":
         return ParsedName(kind, labels[0].lower(), "", datacenter) if len(labels) == 1 else ParsedName("")
     if kind in ("connect", "ingress", "api-gateway"):
-        if labels[0].startswith("_") and len(labels) == 2:
-            return ParsedName("")
         return ParsedName(kind, labels[-1], "", datacenter)
     if len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
         return _parse_srv(labels, datacenter)

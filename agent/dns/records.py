@@ -12,9 +12,11 @@ from agent.config.settings import DnsConfig, Soa
 from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, Reply, fits, labels_of
 from mesh.services.ports import find_port_number
 from model.go.ip import parse_ip
-from model.kinds import CRITICAL, WARNING
+from model.kinds import CHECK_STATUSES, CRITICAL, WARNING
 from model.structs.catalog import CheckServiceNode, Node
 
+NODE_TYPES = (A, AAAA, TXT, ANY)
+"""The query types for which a node has records. Others get an empty answer, whether or not it exists."""
 MAX_TTL = (1 << 31) - 1
 _MAX_TXT = 60_000
 """Maximum bytes of a TXT record that fit into a TCP response."""
@@ -135,7 +137,7 @@ def node_address(node: Node, kind: int) -> str:
     return node.address
 
 
-def _service_address(instance: CheckServiceNode, kind: int) -> str:
+def service_address(instance: CheckServiceNode, kind: int) -> str:
     """Return the service's own address for a record type; "" if it uses its node's address."""
     assert instance.service is not None
     if tagged := instance.service.tagged_addresses:
@@ -148,21 +150,21 @@ def _service_address(instance: CheckServiceNode, kind: int) -> str:
 def instance_address(instance: CheckServiceNode, kind: int) -> str:
     """Return the address of an instance for a record type."""
     assert instance.node is not None
-    return _service_address(instance, kind) or node_address(instance.node, kind)
+    return service_address(instance, kind) or node_address(instance.node, kind)
 
 
 def weight_of(instance: CheckServiceNode) -> int:
     """Return the SRV weight of an instance.
 
     The warning weight applies while a check warns. The weight is 0 while a check is critical, which a query may allow,
-    and 1 if it does not fit into an SRV record.
+    and 1 if a status is unknown or the weight does not fit into an SRV record.
     """
     assert instance.service is not None
     weights = instance.service.weights
-    statuses = [check.status for check in instance.checks or ()]
+    statuses = {check.status for check in instance.checks or ()}
     if CRITICAL in statuses:
         return 0
-    if weights is None:
+    if weights is None or not statuses.issubset(CHECK_STATUSES):
         return 1
     weight, minimum = (weights.warning, 0) if WARNING in statuses else (weights.passing, 1)
     return weight if minimum <= weight <= 65535 else 1
@@ -188,7 +190,7 @@ def srv_record(name: Labels, instance: CheckServiceNode, ttl: int, zone: Labels)
     """Return the SRV record of an instance; None if its target is not a valid name."""
     assert instance.service is not None
     assert instance.node is not None
-    own_address = _service_address(instance, SRV)
+    own_address = service_address(instance, SRV)
     address = own_address or node_address(instance.node, SRV)
     ip = pack_ip(address)
     if not ip:

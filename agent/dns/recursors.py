@@ -7,7 +7,7 @@ import resource
 import socket
 import time
 
-from agent.config.settings import Config
+from agent.config.settings import Config, DnsConfig
 from agent.dns.wire import AAAA, NOERROR, NXDOMAIN, A, Labels, Malformed, Record
 from eventloop.resolver import connection_target, resolve_host
 
@@ -52,9 +52,10 @@ async def _ask_recursors(packet: bytes, config: Config, udp: bool) -> bytes | No
     recursors = list(config.recursors)
     if config.dns.recursor_strategy == "random":
         random.shuffle(recursors)
+    timeout = config.dns.recursor_timeout or DnsConfig().recursor_timeout
     for recursor in recursors:
         try:
-            response = await _exchange(recursor, packet, config.dns.recursor_timeout, udp)
+            response = await _exchange(recursor, packet, timeout, udp)
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
             log.warning("a recursor failed: address=%s error=%s", recursor, str(error) or "timed out")
             continue
@@ -64,15 +65,17 @@ async def _ask_recursors(packet: bytes, config: Config, udp: bool) -> bytes | No
 
 
 async def addresses(name: Labels, kind: int, config: Config) -> list[Record]:
-    """Return the records that resolve a name to an address, for a query type; empty if there are none.
+    """Return the records that resolve a name to an address, for a query type; only its aliases if it has none.
 
     Only an AAAA query clearly wants IPv6, so other types get an IPv6 address only if there is nothing else.
     """
+    aliases: list[Record] = []
     for record_type in (kind,) if kind in (A, AAAA) else (A, AAAA):
         records = await _resolve(name, record_type, config)
         if any(record.kind == record_type for record in records):
             return records
-    return []
+        aliases = aliases or [record for record in records if record.targets]
+    return aliases
 
 
 async def _resolve(name: Labels, kind: int, config: Config) -> list[Record]:

@@ -12,7 +12,7 @@ import msgspec
 from agent.cluster.cache import LASTING
 from agent.cluster.wan_addresses import translate_addresses
 from agent.config.settings import Config
-from agent.dns.records import at_port, instance_address, pack_ip
+from agent.dns.records import at_port, instance_address, pack_ip, service_address
 from agent.dns.wire import AAAA, ANY, SRV, TXT, A, fits, labels_of, pack_name
 from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckServiceNode
@@ -42,7 +42,7 @@ class Endpoint:
         assert node is not None
         assert service is not None
         self.instance = instance
-        self.identity = node.node, service.address, service.port
+        self.identity = node.node, service_address(instance, SRV), service.port
         """Instances with the same identity share an SRV record."""
         self.is_passing, self.is_critical = True, False
         for check in instance.checks or ():
@@ -150,7 +150,14 @@ def value_of(reply: CachedReply, config: Config) -> Any:
     return reply.value
 
 
-def find_healthy(service: CachedReply, config: Config) -> list[Endpoint]:
+def in_datacenter(row: CheckServiceNode, datacenter: str) -> CheckServiceNode:
+    """Return an instance with the datacenter that has it, where its name resolves. A restored node may name another."""
+    if row.node is None or row.node.datacenter == datacenter or row.node.peer_name:
+        return row
+    return msgspec.structs.replace(row, node=msgspec.structs.replace(row.node, datacenter=datacenter))
+
+
+def find_healthy(service: CachedReply, datacenter: str, config: Config) -> list[Endpoint]:
     """Return the instances without a critical check; with `only_passing`, those whose checks all pass."""
     only_passing = config.dns.only_passing
     key = Endpoint, only_passing, config.translate_wan_addrs
@@ -159,7 +166,7 @@ def find_healthy(service: CachedReply, config: Config) -> list[Endpoint]:
         lasting = service.encoded.setdefault(LASTING, {})
         # An endpoint keeps its row alive, so no other row can have that `id`.
         earlier: dict[int, Endpoint] = lasting.get(Endpoint, {})
-        rows = value_of(service, config).nodes or ()
+        rows = [in_datacenter(row, datacenter) for row in value_of(service, config).nodes or ()]
         endpoints = [earlier.get(id(row)) or Endpoint(row) for row in rows]
         lasting[Endpoint] = dict(zip(map(id, rows), endpoints, strict=True))
         healthy = service.encoded[key] = [
@@ -168,13 +175,13 @@ def find_healthy(service: CachedReply, config: Config) -> list[Endpoint]:
     return healthy
 
 
-def find_rotation(service: CachedReply, config: Config, kind: int, port: str = "") -> Rotation:
+def find_rotation(service: CachedReply, datacenter: str, config: Config, kind: int, port: str = "") -> Rotation:
     """Return the healthy instances for a query type and a named port. They are selected once per reply."""
     kind = kind if kind in (A, AAAA, SRV, ANY, TXT) else 0
     key = kind, port, config.dns.only_passing, config.translate_wan_addrs
     rotation: Rotation | None = service.encoded.get(key)
     if rotation is None:
-        endpoints = find_healthy(service, config)
+        endpoints = find_healthy(service, datacenter, config)
         if port:
             endpoints = list(map(Endpoint, at_port((endpoint.instance for endpoint in endpoints), port)))
         rotation = Rotation(endpoints, kind)

@@ -125,7 +125,8 @@ async def test_a_joined_response_is_byte_for_byte_the_uncached_one(monkeypatch: 
 
 async def test_a_change_of_one_instance_encodes_one_instance_and_needs_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
     def instance(number: int) -> CheckServiceNode:
-        return CheckServiceNode(node=Node(node=f"n{number}", address=f"10.0.0.{number}"), service=NodeService())
+        node = Node(node=f"n{number}", address=f"10.0.0.{number}", datacenter="dc1")
+        return CheckServiceNode(node=node, service=NodeService())
 
     rng, rows = random.Random(1), list(map(instance, range(10)))
     servers, encoded, encode = Servers(rows), [], sections._encode_srv

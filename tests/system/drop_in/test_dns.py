@@ -5,7 +5,7 @@ import socketserver
 import threading
 
 import pytest
-from dnslib import QTYPE, RCODE, RR, DNSRecord
+from dnslib import EDNS0, QTYPE, RCODE, RR, DNSRecord
 
 from tests.system.drop_in.lab import acl_settings, establish_peering
 
@@ -15,7 +15,9 @@ def start_recursor(lab, rcode=RCODE.NOERROR):
         def handle(self):
             reply = DNSRecord.parse(self.request[0]).reply()
             reply.header.rcode = rcode
-            if not rcode:
+            if reply.q.qname == "dangling.test":
+                reply.add_answer(*RR.fromZone("dangling.test. 1 CNAME gone.test."))
+            elif not rcode:
                 reply.add_answer(*RR.fromZone(f"{reply.q.qname} 1 A 198.51.100.1"))
             self.request[1].sendto(reply.pack(), self.client_address)
 
@@ -154,6 +156,8 @@ def test_rules_for_a_mesh_service_apply_to_any_case_of_its_name(lab):
     agent.put("agent/service/register", service)
     assert answers(agent, "wEb.connect.consul") == ["127.0.0.1"]
     assert answers(agent, "wEb.virtual.consul") == answers(agent, "web.virtual.consul") != []
+    agent.reload(dns_config={"use_cache": True})
+    assert ask(agent, "hidden.ingress.consul").header.rcode == RCODE.SERVFAIL
 
 
 def test_a_name_with_names_below_it_exists(lictor_only, agent, remote):
@@ -178,3 +182,86 @@ def test_a_tag_may_look_like_a_port(agent):
     service = {"Service": "tagged", "Tags": ["_x._tcp"]}
     agent.put("catalog/register", {"Node": "tagged", "Address": "192.0.2.1", "Service": service})
     assert answers(agent, "_x._tcp.tagged.service.consul") == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("_odd", "SRV"),
+        ("v1._odd.dc1", "SRV"),
+        ("_any._odd.connect", "A"),
+        ("_a._b.node", "A"),
+        ("c0000201.addr.far.peer", "A"),
+        ("c0000201.addr.a.b.c", "A"),
+    ],
+)
+def test_unusual_names_resolve(agent, name, kind):
+    service = {"Service": "_odd", "Port": 80, "Tags": ["v1"], "Connect": {"Native": True}}
+    register(agent, "_a._b", "_odd", Service=service)
+    assert answers(agent, f"{name}.consul", kind)
+
+
+def test_a_node_is_looked_up_only_for_types_that_it_can_have(agent):
+    assert ask(agent, "missing.node.consul").header.rcode == RCODE.NXDOMAIN
+    assert ask(agent, "missing.node.consul", "MX").header.rcode == RCODE.NOERROR
+
+
+def test_instances_may_differ_only_in_their_tagged_addresses(agent):
+    for address in ("192.0.2.11", "192.0.2.12"):
+        service = {"ID": address, "Service": "twin", "TaggedAddresses": {"lan_ipv4": {"Address": address}}}
+        register(agent, "twins", "twin", Service=service)
+    assert len(answers(agent, "twin.service.consul", "SRV")) == 2
+
+
+def test_an_unknown_status_has_the_lowest_weight(agent):
+    service = {"Service": "unsure", "Port": 80, "Weights": {"Passing": 5, "Warning": 2}}
+    register(agent, "unsure", "unsure", Service=service, Check={"Name": "odd", "Status": "unknown"})
+    assert answers(agent, "unsure.service.consul", "SRV") == ["1 1 80 unsure.node.dc1.consul."]
+
+
+@pytest.fixture
+def one_recursor(agent):
+    """For a host name, Consul does not go on after a recursor that responds with an error."""
+    recursors = agent.settings["recursors"]
+    agent.reload(recursors=recursors[-1:])
+    yield
+    agent.reload(recursors=recursors)
+
+
+def test_the_longest_chain_of_aliases_may_end_outside(agent, one_recursor):
+    for number in range(3):
+        register(agent, "chain", f"link{number}", f"link{number + 1}.service.consul")
+    register(agent, "chain", "link3", "example.test")
+    assert "198.51.100.1" in [str(record.rdata) for record in ask(agent, "link0.service.consul", "SRV").ar]
+
+
+def test_aliases_without_an_address_are_passed_on(agent, one_recursor):
+    register(agent, "dangling", "dangling", "dangling.test")
+    assert answers(agent, "dangling.service.consul") == ["dangling.test.", "gone.test."]
+
+
+def test_a_recursor_timeout_of_zero_means_the_default(agent):
+    agent.reload(dns_config={"recursor_timeout": "0s"})
+    assert answers(agent, "example.test") == ["198.51.100.1"]
+
+
+@pytest.mark.parametrize("name", ["home.arpa", "1.100.51.198.in-addr.arpa"])
+def test_names_below_arpa_fail_without_recursors(remote, name):
+    question = DNSRecord.question(name, "PTR")
+    question.add_ar(EDNS0(udp_len=1232))
+    response = DNSRecord.parse(question.send("127.0.0.1", remote.ports["dns"], timeout=30))
+    assert (response.header.rcode, [record.rtype for record in response.ar]) == (RCODE.SERVFAIL, [QTYPE.OPT])
+
+
+def test_a_custom_tag_is_no_wan_address(agent, remote):
+    register(remote, "custom", "custom", TaggedAddresses={"wan_backup": "203.0.113.1", "lan_ipv6": "2001:db8::1"})
+    assert answers(agent, "custom.node.dc2.consul", "AAAA") == ["2001:db8::1"]
+
+
+def test_a_target_is_in_the_datacenter_that_has_its_node(agent):
+    register(agent, "moved", "moved")
+    node = {"Node": "moved", "Address": "192.0.2.4", "Datacenter": "former"}
+    agent.put("txn", [{"Node": {"Verb": "set", "Node": node}}])
+    agent.call("POST", "query", {"Name": "moved", "Service": {"Service": "moved"}})
+    for kind in ("service", "query"):
+        assert answers(agent, f"moved.{kind}.consul", "SRV") == ["1 1 80 moved.node.dc1.consul."]
