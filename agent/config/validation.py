@@ -117,6 +117,8 @@ class LocalDefinitions(NamedTuple):
 
     services: list[ServiceDefinition]
     checks: list[StandaloneCheck]
+    service_ids: set[ScopedID]
+    """Those of the services and their sidecars."""
 
 
 def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool]) -> LocalDefinitions:
@@ -144,7 +146,7 @@ def parse_definitions(config: Config, is_registered: Callable[[ScopedID], bool])
             and not is_registered(definition_of_check.owner_key)
         ):
             raise DefinitionError(f'ServiceID "{definition_of_check.owner_key}" does not exist')
-    return LocalDefinitions(services, checks)
+    return LocalDefinitions(services, checks, service_ids)
 
 
 def _check_scripts(config: Config, *checks: CheckType) -> None:

@@ -273,13 +273,16 @@ class LocalState:
     def put_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> None:
         """Add or replace a check; `token` as for a service."""
         check_id = check_key(check)
-        if self.checks.get(check_id) != check or self._check_tokens.get(check_id, "") != token:
+        previous = self.checks.get(check_id)
+        if previous != check or self._check_tokens.get(check_id, "") != token:
             self._changes.mark_check(check_id)
         self.checks[check_id] = check
         self._removed_checks.pop(check_id, None)
         if definition is not None:
             self.definitions[check_id] = definition
         _store_token(self._check_tokens, check_id, token)
+        if previous is not None and owner_key(previous) != owner_key(check):
+            self._notify_change(owner_key(previous))
         self._notify_change(owner_key(check))
 
     def set_exposed_port(self, check_id: ScopedID, port: int) -> None:

@@ -30,7 +30,7 @@ from model.go.json import JsonError, decode_json, encode_json
 from model.kinds import CHECK_STATUSES, CRITICAL
 from model.namespaces import Stored, is_valid_name, stored
 from model.scoped_ids import ScopedID, check_key, service_key
-from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
+from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService, Weights
 from model.structs.config_rpc import ServiceConfigResponse
 
 log = logging.getLogger("lictor.agent")
@@ -169,6 +169,8 @@ class RegistrationStore:
                 continue
             sidecar = bool(body.get("LocallyRegisteredAsSidecar"))
             service = msgspec.structs.replace(service, locally_registered_as_sidecar=sidecar, namespace=namespace)
+            if service.weights is None:
+                service = msgspec.structs.replace(service, weights=Weights(passing=1, warning=1))
             _rename_legacy_file(path, service.id)
             services.append((service, _read_token(body), identity))
         return services
@@ -262,10 +264,11 @@ def _legacy_file_name(identifier: str) -> str:
 
 
 def _rename_legacy_file(path: Path, identifier: str) -> None:
-    """Rename a file of an old Consul to its current name."""
-    if path.name == _legacy_file_name(identifier):
-        with contextlib.suppress(OSError):
-            path.rename(path.with_name(_file_name(identifier)))
+    """Give a file of an old Consul or of an operator the name under which it is replaced and removed."""
+    target = path.with_name(_file_name(identifier))
+    with contextlib.suppress(OSError):
+        if path.name == _legacy_file_name(identifier) or not target.exists():
+            path.rename(target)
 
 
 def _read_token(body: dict[str, Any]) -> str:

@@ -121,7 +121,7 @@ class Registrations:
             check_id = check_key(row)
             if check_id in self._unchecked and row.service_id == self.local.checks[check_id].service_id:
                 self.checks.set_status(check_id, row.status)
-                self.local.update_check(check_id, row.status, row.output)
+                self.local.update_check(check_id, row.status, self._kept(row.output))
         self._unchecked = {key for key in self._unchecked if key.namespace and not rows.has_namespaces}
 
     def _mark_checked(self, check_id: ScopedID | None = None) -> None:
@@ -193,6 +193,9 @@ class Registrations:
         self._config = config
         self.checks.tools.limit = config.check_output_max_size
         self.local.output_interval = config.check_update_interval
+        if config.discard_check_output:
+            for check_id, check in self.local.checks.items():
+                self.local.update_check(check_id, check.status, "")
 
     def _prepare_run(self, check_id: ScopedID, check: CheckType) -> CheckType:
         """Return the definition for a check's next run. Raises ProbeAborted if a reload has forbidden it."""
@@ -301,9 +304,11 @@ class Registrations:
         local = self.local
         definitions = parse_definitions(config, (local.services.keys() - local.services_from_files).__contains__)
         change = Change(from_files=True)
+        removed = local.services_from_files - definitions.service_ids
 
         def allocate_port(service_id: ScopedID, planned: Iterable[NodeService]) -> int:
-            return self.allocate_sidecar_port(service_id, [*planned, *(row for row, _ in change.services.values())])
+            earlier = (row for row, _ in change.services.values())
+            return self.allocate_sidecar_port(service_id, [*planned, *earlier], removed)
 
         for definition in definitions.services:
             parts = expand(definition, config.node_name, config.enable_local_script_checks, allocate_port)
@@ -314,7 +319,7 @@ class Registrations:
             row = create_check_row(entry.check, config.node_name, owner, entry.check_id, entry.name)
             row = msgspec.structs.replace(row, type="")  # Consul shows these without a type.
             change.checks[check_key(row)] = row, entry.check, entry.token
-        self._remove_services(change, local.services_from_files - change.services.keys())
+        self._remove_services(change, removed)
         outdated = (local.checks_from_files & local.checks.keys()).difference(change.checks, change.removed_checks)
         change.removed_checks += outdated
         return change
@@ -340,20 +345,23 @@ class Registrations:
             if owner_key(check) in service_ids and check_id not in change.checks
         ]
 
-    def allocate_sidecar_port(self, service_id: ScopedID, planned: Iterable[NodeService] = ()) -> int:
+    def allocate_sidecar_port(
+        self, service_id: ScopedID, planned: Iterable[NodeService] = (), removed: Container[ScopedID] = ()
+    ) -> int:
         """Return a port for a sidecar: its current one, or the lowest free one. Raises DefinitionError.
 
-        `planned` are services of the same change, whose ports are taken, too.
+        `planned` are services of the same change, whose ports are taken, too; those of `removed` are free.
         """
         existing = self.local.services.get(service_id)
         low, high = self._config.ports.sidecar_min_port, self._config.ports.sidecar_max_port
-        if existing is not None and low <= existing.port <= high:
+        used = {service.port for service in planned if service_key(service) != service_id}
+        if existing is not None and low <= existing.port <= high and existing.port not in used:
             return existing.port
         prefix = "no port provided for sidecar_service and"
         if low <= 0 or high <= 0:
             raise DefinitionError(f"{prefix} auto-assignment disabled in config", 500)
-        services = (*self.local.services.values(), *self._queue.pending_services(), *planned)
-        used = {service.port for service in services if service_key(service) != service_id}
+        services = (*self.local.services.values(), *self._queue.pending_services())
+        used |= {row.port for row in services if (key := service_key(row)) != service_id and key not in removed}
         free = next((port for port in range(low, high + 1) if port not in used), None)
         if free is None:
             raise DefinitionError(f"{prefix} none left in the configured range [{low}, {high}]", 500)
@@ -408,7 +416,7 @@ class Registrations:
         elif definition.ttl > 0:
             state = self._store.load_state(check_id, keep_expired=from_file and self._loading)
             if state is not None:
-                check = msgspec.structs.replace(check, status=state.status, output=state.output)
+                check = msgspec.structs.replace(check, status=state.status, output=self._kept(state.output))
                 ttl = min(state.ttl, definition.ttl / SECOND)
         if not from_file and check_id in self._critical_since:
             self._critical_since[check_id] = time.monotonic()  # A service that starts again gets its full time.
@@ -470,7 +478,11 @@ class Registrations:
     def update_ttl_check(self, check_id: ScopedID, status: str, output: str) -> None:
         """Set the status of a TTL check; it survives a restart until the TTL expires."""
         stored_output, seconds = self.checks.update_ttl(check_id, status, output)
-        self._store.write_state(check_id, status, "" if self._config.discard_check_output else stored_output, seconds)
+        self._store.write_state(check_id, status, self._kept(stored_output), seconds)
+
+    def _kept(self, output: str) -> str:
+        """Return what `discard_check_output` leaves of an output."""
+        return "" if self._config.discard_check_output else output
 
     def _remove_check(self, check_id: ScopedID) -> None:
         self.checks.remove(check_id)
@@ -480,11 +492,7 @@ class Registrations:
         self._mark_checked(check_id)
 
     def _on_check_result(self, check_id: ScopedID, status: str, output: str) -> None:
-        if self._config.discard_check_output:
-            output = ""
-        else:
-            output = self._explain_result(check_id, status, output)
-        self.local.update_check(check_id, status, output)
+        self.local.update_check(check_id, status, self._kept(self._explain_result(check_id, status, output)))
         self._mark_checked(check_id)
         if status != CRITICAL:
             self._critical_since.pop(check_id, None)

@@ -115,7 +115,7 @@ def validate_address(address: str) -> None:
 
 def validate_families(tagged: Mapping[str, ServiceAddress]) -> None:
     """Raise DefinitionError for an IP address under a tag of the other family, where DNS cannot use it."""
-    for tag in ("lan_ipv4", "lan_ipv6", "wan_ipv4", "wan_ipv6"):
+    for tag in ("lan_ipv4", "lan_ipv6", "wan_ipv4"):  # Consul accepts anything as `wan_ipv6`.
         if tag in tagged and (family := _family_of(tagged[tag].address)) and not tag.endswith(family):
             raise DefinitionError(f'Service tagged address "{tag}" must be a valid {tag[4:]} address', 500)
 
