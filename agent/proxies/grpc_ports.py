@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from eventloop.reserved_ports import listen_at
+from http_client.keepalive import enable_keepalive
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
 from rpc.grpc.server import GrpcServer, Method
 from rpc.tls import TlsProtocol
@@ -47,6 +48,8 @@ class GrpcPorts:
             server = await loop.create_server(accept, sock=bind_all(socket.SOCK_STREAM, port), backlog=BACKLOG)
         else:
             server = await loop.create_server(accept, **listen_at(address, port), backlog=BACKLOG)
+        for listener in server.sockets:
+            enable_keepalive(listener)  # Connections inherit it. The stream of a vanished proxy would stay forever.
         self._listeners.append(server)
 
     async def listen_unix(self, listener: socket.socket, secure: bool = False) -> None:

@@ -11,6 +11,7 @@ from agent.http.transport.early_ports import BACKLOG, Ports
 from agent.http.transport.fast_path import Connections
 from agent.http.transport.unix_sockets import UNIX, bind_unix
 from eventloop.reserved_ports import listen_at
+from http_client.keepalive import enable_keepalive
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
 from rpc.tls import TlsProtocol
 
@@ -74,13 +75,16 @@ class Listening:
         if address.startswith(UNIX):
             listener = self._bind(Path(address.removeprefix(UNIX)), early)
             self._servers.append(await loop.create_unix_server(accept, sock=listener, backlog=BACKLOG))
-        elif early is not None:
+            return
+        if early is not None:
             self._servers.append(await loop.create_server(accept, sock=early, backlog=BACKLOG))
         elif address == ALL_ADDRESSES:
             listener = bind_all(socket.SOCK_STREAM, port)
             self._servers.append(await loop.create_server(accept, sock=listener, backlog=BACKLOG))
         else:
             self._servers.append(await loop.create_server(accept, **listen_at(address, port), backlog=BACKLOG))
+        for listener in self._servers[-1].sockets:
+            enable_keepalive(listener)  # Connections inherit it. A blocking query may be silent for minutes.
 
     def _bind(self, path: Path, early: socket.socket | None) -> socket.socket:
         listener = early or bind_unix(path, self._unix)
