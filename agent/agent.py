@@ -123,6 +123,7 @@ class Agent:
         self._has_left = False
         self._reload_lock = asyncio.Lock()
         self._join_failure = ""
+        self.on_join: list[Callable[[], None]] = []
         self.shutdown_signal = ShutdownSignal()
 
         # Access to the cluster.
@@ -460,6 +461,11 @@ class Agent:
             roots=issued.roots + issued.server_roots,
         )
         self.checks.tools = ProbeContext(self.checks.tools.limit, tls if config.enable_agent_tls_for_checks else None)
+
+    def note_join(self) -> None:
+        """Announce that this agent has joined its cluster, by itself or on request."""
+        for callback in self.on_join:
+            callback()
 
     def note_join_failure(self, reason: str) -> None:
         """Record why this agent cannot join its cluster; pass "" once it has joined."""

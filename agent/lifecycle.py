@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import errno
+import faulthandler
 import logging
 import os
 import random
 import signal
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
@@ -29,7 +31,7 @@ from agent.host.data_dir import DataDir
 from agent.host.process import remove_pid_file, write_pid_file
 from agent.host.systemd import SystemdNotifier
 from agent.http.transport.early_ports import Ports
-from agent.http.transport.unix_sockets import UNIX, bind_unix
+from agent.http.transport.unix_sockets import UNIX, bind_unix, remove_stale
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.server_certificate import renew_server_certificate
@@ -64,6 +66,8 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
     systemd = SystemdNotifier()
     for warning in warnings:
         log.warning("%s", warning)
+    faulthandler.register(signal.SIGQUIT, 2, chain=True)  # Prints the stacks, even if the event loop hangs.
+    is_start_cancelled = _let_signals_cancel_start()
     try:
         async with run_until_closed(config, argv, open_ports, systemd) as agent:
             memory.freeze_startup_objects()
@@ -79,8 +83,25 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
         log.error("%s", error)
         flush_logs()
         if not config.log_json:
-            print(f"==> {error}", flush=True)
+            print(f"==> {error}", file=sys.stderr, flush=True)
         return 1
+    except asyncio.CancelledError:
+        if not is_start_cancelled():
+            raise
+        log.info("A signal has stopped the agent during its start")
+        return 0
+
+
+def _let_signals_cancel_start() -> Callable[[], int]:
+    """Cancel the current task at SIGTERM or SIGINT, until the agent handles them; returns a test for that.
+
+    A start may wait for servers forever, and the first process of a container gets no signal that it does not handle.
+    """
+    task = asyncio.current_task()
+    assert task is not None
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    return task.cancelling
 
 
 @contextlib.asynccontextmanager
@@ -155,12 +176,14 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
 
     stop_at_exit(agent.dns.stop)
     stop_at_exit(agent.http.stop)
+    stack.callback(_remove_grpc_sockets, config)
     stop_at_exit(agent.grpc.stop)
     stop_at_exit(agent.telemetry.stop)
     await agent.telemetry.start()
     _install_signal_handlers(agent, systemd)  # First, as clients may send signals once a port is open.
     if config.workload_socket:
         stop_at_exit(_open_workload_api(agent))
+    agent.on_join.append(systemd.notify_ready)
     await _open_ports(agent)
 
     stop_at_exit(agent.watches.stop)
@@ -240,6 +263,13 @@ async def _open_ports(agent: Agent) -> None:
             raise StartError(_format_port_error(error, "metrics", f"{config.bind_addr}:{ports.metrics}")) from None
 
 
+def _remove_grpc_sockets(config: Config) -> None:
+    for address in (*config.grpc_addrs, *config.grpc_tls_addrs):
+        if address.startswith(UNIX):
+            with contextlib.suppress(OSError):  # It belongs to another process.
+                remove_stale(Path(address.removeprefix(UNIX)))
+
+
 def _format_port_error(error: OSError, protocol: str, address: str) -> str:
     is_own_error = error.errno == errno.EEXIST  # Raised by our code, not by the system.
     hint = ". Is another agent running here? Try `lictor members`" if error.errno == errno.EADDRINUSE else ""
@@ -284,7 +314,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     if systemd.watchdog_timeout:
         tasks.keep("notifying systemd's watchdog", systemd.notify_watchdog_forever)
     lan, wan = create_join_plans(config)
-    tasks.run("joining the cluster", _join(agent, lan, delegate.join, systemd.notify_ready))
+    tasks.run("joining the cluster", _join(agent, lan, delegate.join, agent.note_join))
     if (role := agent.server_role) is not None:
         role.start_tasks(config)
         if config.acl.enabled:  # It exits with 0, or systemd would let it join the pool again and again.
@@ -356,6 +386,8 @@ def _on_signal(agent: Agent, number: signal.Signals, systemd: SystemdNotifier) -
         if not agent.shutdown_signal.is_requested:
             agent.tasks.run("reloading the configuration", _reload(agent, systemd))
     elif agent.shutdown_signal.is_requested:
+        if config.pid_file:
+            remove_pid_file(config.pid_file)
         flush_logs()
         os._exit(1)  # The second signal stops immediately.
     else:

@@ -82,7 +82,7 @@ async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = 
             log.info("Join cluster completed. Synced with initial agents: cluster=%s num_agents=%d", plan.pool, joined)
             return True
         except JoinError as error:
-            if plan.attempts and intervals >= plan.attempts:
+            if 0 < plan.attempts <= intervals:
                 log.error("max join retry exhausted, exiting: cluster=%s", plan.pool)
                 return False
             pause, is_over = next(pauses)

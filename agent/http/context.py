@@ -148,6 +148,9 @@ class AgentContext(Protocol):
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
         """Send a GET to the agent's own API; return status, body, and the response's index (0 for none)."""
 
+    def note_join(self) -> None:
+        """Announce that this agent has joined its cluster."""
+
     async def leave(self) -> None:
         """Leave the cluster."""
 

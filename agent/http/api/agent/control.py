@@ -98,6 +98,8 @@ async def join(request: ApiRequest) -> ApiResponse:
         await (delegate.join_wan if _is_wan(request) else delegate.join)([request.rest])
     except JoinError as error:
         raise HttpError(500, str(error)) from None
+    if not _is_wan(request):
+        request.agent.note_join()
     return ApiResponse()
 
 
