@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags, traffic_sink
@@ -261,10 +261,10 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         enable_internal_listeners(document, bootstrap.release)
     if sinks:
         document["stats_sinks"] = sinks
-    document["stats_config"] = _parse_object(settings, "envoy_stats_config_json") or {
-        "stats_tags": _stats_tags(bootstrap),
-        "use_all_default_tags": True,
-    }
+    if settings.get("envoy_stats_config_json"):
+        document["stats_config"] = _parse_object(settings, "envoy_stats_config_json")
+    else:
+        document["stats_config"] = {"stats_tags": _stats_tags(bootstrap), "use_all_default_tags": True}
     if settings.get("envoy_stats_flush_interval"):
         document["stats_flush_interval"] = str(settings["envoy_stats_flush_interval"])
     elif directory and len(sinks) == 1:  # The interval applies to all sinks.
@@ -477,10 +477,15 @@ def _stats_sinks(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
     sinks = []
     for key, name, kind in _SINKS:
         if settings.get(key):
-            address = _sink_address(key, os.path.expandvars(str(settings[key])))
+            address = _sink_address(key, _expand_variables(str(settings[key])))
             config = {"@type": f"{_TYPE}config.metrics.v3.{kind}", "address": address.to_message()}
             sinks.append({"name": name, "typedConfig": config})
     return sinks + _parse_objects(settings, "envoy_extra_stats_sinks_json")
+
+
+def _expand_variables(text: str) -> str:
+    """Fill in environment variables; the name of one that is the whole text may have any characters."""
+    return (os.environ.get(text[1:]) if text.startswith("$") else "") or os.path.expandvars(text)
 
 
 _COLLECTOR = "consul_telemetry_collector_loopback"
@@ -500,7 +505,7 @@ def _sink_address(key: str, text: str) -> Address:
     try:
         parts = urlsplit(text)
         if parts.scheme == "unix" and parts.path:
-            return Address(parts.path, 0)
+            return Address(unquote(parts.path), 0)
         if parts.scheme == "udp" and parts.hostname:
             host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname
             return Address(str(ipaddress.ip_address(host)), parts.port or 8125)
@@ -563,9 +568,9 @@ def _parse_objects(settings: Mapping[str, Any], key: str) -> list[dict[str, Any]
 def _parse_object(settings: Mapping[str, Any], key: str) -> dict[str, Any]:
     text = str(settings.get(key) or "{}")
     value = _parse_json(key, text)
-    if not isinstance(value, dict):
+    if not isinstance(value, dict | None):
         raise BootstrapError(f"{key}: must be a JSON object")
-    return value
+    return value or {}
 
 
 def _parse_json(key: str, text: str) -> Any:

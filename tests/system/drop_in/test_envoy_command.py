@@ -17,8 +17,8 @@ def run_bootstrap(server, *flags, **environment):
     return server.cli("connect", "envoy", "-bootstrap", "-grpc-addr=127.0.0.1:8502", *flags, **environment)
 
 
-def bootstrap(server, *flags):
-    result = run_bootstrap(server, *flags)
+def bootstrap(server, *flags, **environment):
+    result = run_bootstrap(server, *flags, **environment)
     assert result.returncode == 0, result.stderr
     return json.loads(result.stdout)
 
@@ -153,3 +153,30 @@ def test_a_directory_of_cas_turns_on_tls_for_a_socket(server, tmp_path):
 
 def test_https_in_capitals_means_tls(lictor_only, server, tmp_path):
     assert read_authorities(server, "HTTPS://127.0.0.1:8503", tmp_path) == "PEM\n"
+
+
+@pytest.mark.parametrize("flags", [(), ("-node-name=node1",)])
+def test_the_environment_selects_the_proxy(server, flags):
+    name = register_sidecar(server).removeprefix("-proxy-id=")
+    server.until(lambda: server.get(f"catalog/service/{name}"))
+    assert bootstrap(server, *flags, CONNECT_PROXY_ID=name)["node"]["id"] == name
+
+
+def test_empty_json_settings_replace_the_defaults(server):
+    document = bootstrap(server, register_sidecar(server, envoy_stats_config_json="{}", envoy_tracing_json="null"))
+    assert (document["stats_config"], document.get("tracing")) == ({}, None)
+
+
+def test_a_sinks_url_may_be_escaped_and_in_a_variable_of_any_name(server):
+    proxy = register_sidecar(server, envoy_statsd_url="$stats-url")
+    (sink,) = bootstrap(server, proxy, **{"stats-url": "unix:///example/a%20b"})["stats_sinks"]
+    assert sink["typedConfig"]["address"] == {"pipe": {"path": "/example/a b"}}
+
+
+def test_an_option_with_its_value_in_one_word_is_not_repeated(server, tmp_path):
+    binary = tmp_path / "envoy"
+    binary.write_text('#!/bin/sh\n[ "$1" = --version ] && exec echo "envoy 1.26.4"\ncat "$2" >/dev/null\necho "$@"')
+    binary.chmod(0o700)
+    flags = f"-envoy-binary={binary}", f"-grpc-addr={server.address('grpc')}", "-admin-bind=localhost:0"
+    result = server.cli("connect", "envoy", register_sidecar(server), *flags, "--", "-l error", "--base-id 5")
+    assert [result.stdout.split().count(option) for option in ("-l", "--base-id")] == [1, 1], result.stderr

@@ -124,7 +124,8 @@ def with_traffic_key(settings: Bootstrap) -> Bootstrap:
 
 
 def _has_option(words: list[str], options: tuple[str, ...]) -> bool:
-    return any(word.partition("=")[0] in options for word in words)
+    """Return whether Envoy gets one of the options; it also takes `-l debug` as one word."""
+    return any(re.split("[= ]", word)[0] in options for word in words)
 
 
 def _choose_admin(settings: Bootstrap, label: str, words: list[str]) -> Address:
@@ -161,7 +162,7 @@ def _check_flags(flags: Flags) -> str:
         return "'-host' runs all sidecars of this host and cannot be combined with -sidecar-for, -proxy-id or -gateway"
     if flags["host"] and flags["namespace"]:
         return "'-host' runs the sidecars of all namespaces that its token may write, and takes no -namespace"
-    if flags["node-name"] and not flags["proxy-id"]:
+    if flags["node-name"] and not _read_proxy_id(flags):
         return "'-node-name' requires '-proxy-id'"
     tls = _read_metrics_tls(flags)
     if tls and not ((tls[0] or tls[1]) and tls[2] and tls[3]):
@@ -179,6 +180,10 @@ def _check_unit_flags(flags: Flags) -> str:
     if others := others + flags.arguments:
         return f"-systemd cannot pass {others[0]} to the unit: add it to ExecStart with `systemctl edit`"
     return "" if flags["sidecar-for"] else "-systemd requires -sidecar-for"
+
+
+def _read_proxy_id(flags: Flags) -> str:
+    return str(flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", ""))
 
 
 def _read_metrics_tls(flags: Flags) -> tuple[str, str, str, str] | None:
@@ -212,7 +217,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
     api, kind = create_client(flags), _gateway_kind(flags)
     if flags["host"]:
         return _collect_host_settings(flags, api, admin, ready)
-    proxy_id = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")
+    proxy_id = _read_proxy_id(flags)
     sidecar_for = flags["sidecar-for"] or os.environ.get("CONNECT_SIDECAR_FOR", "")
     source = registered = ""
     if kind and flags["register"]:
@@ -342,7 +347,7 @@ def check_version(binary: str, minimum: Release = MIN_RELEASE) -> Release:
     except (OSError, subprocess.SubprocessError) as error:
         text = go_text(error) if isinstance(error, OSError) else "it is not responding"
         raise CommandError(f"Couldn't run envoy binary {binary}: {text}") from None
-    match = re.search(r"/(\d+)\.(\d+)\.\d+", output)
+    match = re.search(r"/(\d+)\.(\d+)\.\d+", output) or re.search(r"(\d+)\.(\d+)\.\d+", output)
     if match is None:
         raise CommandError(
             f"{binary} --version does not look like Envoy's; -ignore-envoy-compatibility skips this check"

@@ -26,8 +26,8 @@ TIMEOUT = 5.0
 
 def parse_admin_bind(text: str) -> Address:
     """Parse the value of -admin-bind; port 0 means any. Raises BootstrapError, CommandError."""
-    host, port = bind_address("-admin-bind", text.replace("localhost:", "127.0.0.1:"), min_port=0)
-    return Address(resolve_address(host, "admin bind"), port)
+    host, port = bind_address("-admin-bind", text, min_port=0)
+    return Address("127.0.0.1" if host == "localhost" else resolve_address(host, "admin bind"), port)
 
 
 def choose_port(admin: Address) -> Address:
