@@ -534,8 +534,9 @@ def listener_name(label: str, address: str, port: int | None) -> str:
 
 
 def listener_label(listener: str) -> str:
-    """Return the `label` of a name from `listener_name` with a port."""
-    return listener.rsplit(":", 2)[0]
+    """Return the `label` of a name from `listener_name`."""
+    prefix = f"{PREPARED_QUERY}:" if listener.startswith(f"{PREPARED_QUERY}:") else ""
+    return prefix + listener.removeprefix(prefix).partition(":")[0]
 
 
 def udp_listener_name(tcp_listener: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from mesh import naming
 from mesh.explain.facts import ProxyState
-from mesh.naming import AGENT_CLUSTER, OUTBOUND_LISTENER
+from mesh.naming import AGENT_CLUSTER, OUTBOUND_LISTENER, PASSTHROUGH_CLUSTER
 from model.namespaces import Stored, stored
 
 _VIRTUAL = ipaddress.ip_network("240.0.0.0/4")
@@ -60,7 +60,10 @@ class Dump:
             name: any(map(_is_healthy, _get_list(item, "host_statuses"))) for name, item in statuses.items()
         }
         self._aggregates = {}
+        self._passthrough: set[str] = set()
         for item in _get_list(self._sections.get("ClustersConfigDump"), "dynamic_active_clusters"):
+            if _get_path(item, "cluster", "type") == "ORIGINAL_DST":
+                self._passthrough.add(str(_get_path(item, "cluster", "name")))
             members = _get_list(item, "cluster", "cluster_type", "typed_config", "clusters")
             if members:
                 self._aggregates[str(_get_path(item, "cluster", "name"))] = tuple(map(str, members))
@@ -96,18 +99,21 @@ class Dump:
                     _chain_service(chain) if name.startswith(OUTBOUND_LISTENER) else naming.listener_label(name)
                 )
                 upstream = self._read_upstream(upstream_name, addresses, chain)
+                if not addresses and upstream.clusters == (PASSTHROUGH_CLUSTER,):
+                    continue  # It takes the calls that match no upstream.
                 if upstream not in reported:  # It is listed for both IPv4 and IPv6.
                     reported.add(upstream)
                     yield upstream
 
     def _read_upstream(self, name: str, addresses: tuple[str, ...], chain: Any) -> Upstream:
         clusters: dict[str, None] = {}
-        routes = ""
+        routes, table = "", None
         for item in _get_list(chain, "filters"):
             settings = _get_path(item, "typed_config")
             routes = routes or str(_get_path(settings, "rds", "route_config_name") or "")
+            table = table or _get_path(settings, "route_config")
             clusters.update(dict.fromkeys(_list_clusters(settings)))
-        for host in _get_list(self._tables.get(routes), "virtual_hosts"):
+        for host in _get_list(self._tables.get(routes, table), "virtual_hosts"):
             for route in _get_list(host, "routes"):
                 clusters.update(dict.fromkeys(_list_clusters(_get_path(route, "route"))))
         return Upstream(name, addresses, tuple(clusters), routes)
@@ -115,19 +121,22 @@ class Dump:
     def check_upstream(self, upstream: Upstream) -> Iterator[CheckResult]:
         """Check the path of calls to an upstream."""
         yield CheckResult(True, f'Listener for upstream "{upstream.name}" found')
-        if upstream.routes:
-            has_routes = upstream.routes in self._tables
-            yield CheckResult(
-                has_routes, f'{"Route" if has_routes else "No route"} for upstream "{upstream.name}" found'
-            )
+        if upstream.routes in self._tables:
+            yield CheckResult(True, f'Route for upstream "{upstream.name}" found')
+        elif upstream.routes:
+            yield CheckResult(False, f'No route for upstream "{upstream.name}"')
+        if not upstream.clusters:
+            yield CheckResult(False, "No clusters found on route or listener")
         for cluster in upstream.clusters:
-            description = f'cluster "{cluster}" for upstream "{upstream.name}" found'
+            description = f'cluster "{cluster}" for upstream "{upstream.name}"'
             if cluster not in self._healthy:
                 yield CheckResult(False, f"No {description}", _NO_ENDPOINTS)
                 continue
-            yield CheckResult(True, f"C{description[1:]}")
-            if any(self._healthy.get(member) for member in self._aggregates.get(cluster, (cluster,))):
-                yield CheckResult(True, f"Healthy endpoints for {description}")
+            yield CheckResult(True, f"C{description[1:]} found")
+            if cluster in self._passthrough:
+                yield CheckResult(True, f'Cluster "{cluster}" is a passthrough cluster, so it needs no endpoints')
+            elif any(self._healthy.get(member) for member in self._aggregates.get(cluster, (cluster,))):
+                yield CheckResult(True, f"Healthy endpoints for {description} found")
             else:
                 yield CheckResult(False, f"No healthy endpoints for {description}", _NO_ENDPOINTS)
 

@@ -76,11 +76,11 @@ def test_each_step_of_the_path_to_an_upstream_is_checked() -> None:
     assert all(line.well for line in found.check_upstream(explicit)), "one of those to fail over to is well"
     lines = list(found.check_upstream(api))
     assert [line.text for line in lines if not line.well] == [
-        'No healthy endpoints for cluster "api2" for upstream "api" found'
+        'No healthy endpoints for cluster "api2" for upstream "api"'
     ]
     assert lines[1].text == 'Route for upstream "api" found'
     assert [line.text for line in found.check_upstream(old) if not line.well] == [
-        'No cluster "direct" for upstream "old" found'
+        'No cluster "direct" for upstream "old"'
     ]
 
 
@@ -118,3 +118,16 @@ def test_malformed_admin_output_never_raises(nonsense: Any) -> None:
 
 def test_an_envoy_without_certificates_is_reported() -> None:
     assert not check_certificates({"certificates": []}, NOW).well
+
+
+@pytest.mark.parametrize("name", ["db", "prepared_query:db"])
+@pytest.mark.parametrize("address", ["::1:80", "/example/socket"])
+def test_a_listener_may_have_any_address_and_its_own_routes(name: str, address: str) -> None:
+    routes = {"route_config": {"virtual_hosts": [{"routes": [{"route": {"cluster": "own"}}]}]}}
+    listeners = [listener(f"{name}:{address}", {"filters": [{"typed_config": routes}]})]
+    found = Dump({"configs": [{"@type": f"{KIND}ListenersConfigDump", "dynamic_listeners": listeners}]}, {})
+    assert list(found.upstreams()) == [Upstream(name, (), ("own",))]
+
+
+def test_an_upstream_without_clusters_is_not_valid() -> None:
+    assert not all(line.well for line in dump().check_upstream(Upstream("db", (), ())))

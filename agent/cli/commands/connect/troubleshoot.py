@@ -106,10 +106,11 @@ def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[
     yield check_certificates(_query_admin(endpoint, "/certs"), datetime.now(UTC))
     stats = _query_admin(endpoint, "/stats?format=json&filter=update_rejected|upstream_cx_connect_fail")
     yield from check_stats(stats, _fetch_proxy_state(flags, dump))
-    matches = [item for item in dump.upstreams() if (_matches_name(item, name) if name else address in item.addresses)]
+    matches = [item for item in dump.upstreams() if name and _matches_name(item, name)]
+    matches = matches or [item for item in dump.upstreams() if address in item.addresses]
     if not matches:
         advice = ("Check that the upstream is declared, or allowed by an intention", "Run troubleshoot upstreams")
-        yield CheckResult(False, f'No listener for upstream "{name or address}" found', advice)
+        yield CheckResult(False, f'No listener for upstream "{name or address}"', advice)
     lines = [line for upstream in matches for line in dump.check_upstream(upstream)]
     yield from lines
     if matches and all(line.well for line in lines):
@@ -117,9 +118,13 @@ def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[
 
 
 def _matches_name(upstream: Upstream, name: str) -> bool:
-    """Return whether an upstream is an explicit one with this Envoy ID, which may lack the partition."""
+    """Return whether an upstream is explicit and has this ID, which may lack the partition or a query's name."""
+    if upstream.name.startswith(f"{name}:"):
+        return True
     namespace, rest = split_namespace(name)
-    return upstream.name in (name, naming.service_label(rest, namespace)) and not upstream.addresses
+    return (
+        upstream.name in (naming.listener_label(name), naming.service_label(rest, namespace)) and not upstream.addresses
+    )
 
 
 def _print_line(line: CheckResult) -> None:

@@ -42,7 +42,7 @@ def test_troubleshoot_diagnoses_a_local_envoy(tmp_path: Path) -> None:
             both = agent.cli("troubleshoot", "proxy", endpoint, "-upstream-envoy-id=db", "-upstream-ip=240.0.0.9")
             assert 'Listener for upstream "db" found' in both.stdout, "the ID counts"
             missing = agent.cli("troubleshoot", "proxy", endpoint, "-upstream-ip=240.0.0.9").stdout
-            assert 'No listener for upstream "240.0.0.9" found' in missing
+            assert 'No listener for upstream "240.0.0.9"' in missing
             told = agent.until(
                 lambda: (text := agent.cli("explain", "web", "cache").stdout) and "rejects" in text and text
             )
