@@ -51,14 +51,15 @@ class AgentSource:
     async def snapshots(self) -> AsyncIterator[Snapshot | None]:
         """Yield every new snapshot, or None if the namespace was deleted; retries while the agent is unreachable.
 
-        Raises SourceError when the agent does not know the proxy at the first request, or keeps sending invalid
-        responses.
+        It waits for a proxy's registration. Raises SourceError when the agent rejects the first request, or keeps
+        sending invalid responses.
         """
+        rejections = (400, 404) if isinstance(self._proxy, dict) else (400,)
         version, backoff, succeeded, invalid = "", Backoff(0.25, 5.0), False, 0
         while True:
             try:
                 response = await self._fetch(version)
-                if response.status in (400, 404) and not succeeded:
+                if response.status in rejections and not succeeded:
                     raise SourceError(response.text)
                 if response.status == 410 and version:
                     log.error("the proxy stops serving, as its namespace was deleted")

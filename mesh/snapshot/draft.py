@@ -340,6 +340,8 @@ class Draft:
     @property
     def bind_address(self) -> str:
         """The address to listen on: the registration's, or all addresses if that is empty or a host name."""
+        if self.service.address.lower() == "localhost" and not self.registration.reads_http:
+            return "127.0.0.1"  # As Consul's built-in proxy.
         if self.service.address and is_address(self.service.address):
             return self.service.address
         # A sidecar's default check dials the local address of its service.

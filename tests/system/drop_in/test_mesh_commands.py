@@ -143,3 +143,24 @@ def test_files_may_have_empty_tenants_and_older_keys(server, tmp_path, kind, fie
     (tmp_path / "entry.hcl").write_text(f'kind = "{kind}" name = "default" {fields}')
     assert server.cli("config", "write", str(tmp_path / "entry.hcl")).returncode == 0
     assert stored in server.send("GET", f"config/{kind}/default").text
+
+
+@pytest.mark.parametrize(("settings", "inbound"), [({"Bind_Port": 21009}, 21009), ({"bind_port": "0"}, 21008)])
+def test_connections_are_redirected_to_the_ports_in_use(server, settings, inbound):
+    proxy = {"DestinationServiceName": "a", "Config": settings, "TransparentProxy": {"OutboundListenerPort": 16000}}
+    server.put("agent/service/register", {"Kind": "connect-proxy", "Name": "moved", "Port": 21008, "Proxy": proxy})
+    rules = redirect(server, "-proxy-id=moved", "-proxy-outbound-port=15001", "-consul-dns-ip=127.0.0.1:8600")
+    assert all(text in rules for text in (f"to :{inbound}", "to :16000", "to 127.0.0.1:8600")), rules
+
+
+def test_a_ca_configuration_may_have_other_fields(server, tmp_path):
+    file = tmp_path / "ca.json"
+    file.write_text(json.dumps({"Provider": "consul", "config": {"LeafCertTTL": "50h"}, "Comment": "shorter"}))
+    assert server.cli("connect", "ca", "set-config", f"-config-file={file}").returncode == 0
+    assert server.get("connect/ca/configuration")["Config"]["LeafCertTTL"] == "50h"
+
+
+def test_a_misspelled_ca_configuration_is_refused(lictor_only, server, tmp_path):
+    file = tmp_path / "ca.json"
+    file.write_text(json.dumps({"Provider": "consul", "Confg": {"LeafCertTTL": "60h"}}))
+    assert server.cli("connect", "ca", "set-config", f"-config-file={file}").returncode == 1

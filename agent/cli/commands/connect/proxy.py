@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,8 @@ from model.kinds import CONNECT_PROXY
 if TYPE_CHECKING:
     from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration
     from connect_proxy.source import AgentSource
+
+_CA_FIELDS = ("provider", "config", "state", "forcewithoutcrosssigning", "createindex", "modifyindex")
 
 
 def proxy(flags: Flags) -> int:
@@ -42,6 +45,9 @@ def proxy(flags: Flags) -> int:
             proxy_reference = find_sidecar(api, sidecar_for)
         if proxy_reference:
             print(f"    Configuration mode: Agent API\n              Proxy ID: {proxy_reference}")
+            for name in ("datacenter", "register"):
+                if flags[name]:
+                    print(f"Warning: -{name} has no effect on a proxy that is already registered", file=sys.stderr)
         else:
             from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration, compose_description
 
@@ -72,7 +78,7 @@ def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
         return []  # Avoids loading that module for registered proxies.
     from agent.cli.commands.connect.unregistered_proxy import parse_upstream
 
-    return [parse_upstream(text) for text in flags["upstream"]]
+    return [parse_upstream(text) | {"Datacenter": flags["datacenter"]} for text in flags["upstream"]]
 
 
 async def _run_proxy(
@@ -167,6 +173,10 @@ def set_ca_config(flags: Flags) -> int:
         return fail("Error reading config file: it must be an object with Provider and Config")
     if flags["force-without-cross-signing"]:
         body = match_fields(body, "ForceWithoutCrossSigning") | {"ForceWithoutCrossSigning": True}
+    if "Config" in match_fields(body, "Config"):  # Otherwise an unknown field may be its misspelling.
+        for key in [key for key in body if key.lower().replace("_", "") not in _CA_FIELDS]:
+            print(f"Warning: the field {key!r} is unknown and has no effect", file=sys.stderr)
+            del body[key]
     create_client(flags).put("/v1/connect/ca/configuration", body)
     print("Configuration updated!")
     return 0

@@ -30,6 +30,7 @@ from mesh.redirection import (
     compose_script,
     parse_probe,
 )
+from mesh.snapshot.settings import Settings
 from model.kinds import CONNECT_PROXY
 
 _LISTENER_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
@@ -70,8 +71,9 @@ def _collect_settings(flags: Flags) -> Redirection:
         if proxy.get("Kind") != CONNECT_PROXY:
             raise CommandError(f"{flags['proxy-id']} is not the proxy of a service")
         settings: dict[str, Any] = proxy["Proxy"].get("Config") or {}
-        inbound = int(settings.get("bind_port") or proxy["Port"])
-        outbound = outbound or proxy["Proxy"].get("TransparentProxy", {}).get("OutboundListenerPort", 0)
+        inbound = Settings(settings, "proxy", _warn).count("bind_port", 65535) or proxy["Port"]
+        if outbound in (0, OUTBOUND_PORT):
+            outbound = proxy["Proxy"].get("TransparentProxy", {}).get("OutboundListenerPort", 0)
         exposed = (proxy["Proxy"].get("Expose") or {}).get("Paths") or ()
         open_ports |= {int(path["ListenerPort"]) for path in exposed}
         open_ports |= {
@@ -81,6 +83,7 @@ def _collect_settings(flags: Flags) -> Redirection:
             open_ports |= _find_check_ports(api, proxy["Proxy"]["DestinationServiceName"]) | _find_agent_ports(api)
     # Keep the SSH connection of this session usable.
     open_ports |= {int(text) for text in os.environ.get("SSH_CONNECTION", "").split()[3:4] if text.isdigit()}
+    dns_address, dns_port = _read_dns_server(flags)
     return Redirection(
         proxy_user=_resolve_user(flags["proxy-uid"]),
         inbound_port=inbound,
@@ -89,10 +92,23 @@ def _collect_settings(flags: Flags) -> Redirection:
         skip_outbound_ports=frozenset(_parse_ports(flags["exclude-outbound-port"])),
         skip_networks=frozenset(part for text in flags["exclude-outbound-cidr"] for part in text.split(",")),
         skip_users=frozenset(_resolve_user(text) for text in flags["exclude-uid"]),
-        dns_address=flags["consul-dns-ip"],
-        dns_port=flags["consul-dns-port"] or 53,
+        dns_address=dns_address,
+        dns_port=dns_port,
         tcp_probes=frozenset(map(parse_probe, flags["tcp-probe"])),
     )
+
+
+def _warn(problem: str) -> None:
+    print(f"Warning: {problem}", file=sys.stderr)
+
+
+def _read_dns_server(flags: Flags) -> tuple[str, int]:
+    """Return the address and port for DNS queries; as in iptables, the first may be `IP:PORT`. Raises ValueError."""
+    address, port = flags["consul-dns-ip"], flags["consul-dns-port"]
+    if address.count(":") == 1 and not port:
+        address, text = address.split(":")
+        port = _parse_port(text)
+    return address, port or 53
 
 
 def _find_check_ports(api: ApiClient, service: str) -> set[int]:
@@ -108,7 +124,7 @@ def _find_agent_ports(api: ApiClient) -> set[int]:
     except ApiError as error:
         if error.status != 403:
             raise
-        print("Warning: without agent:read, the agent's ports need -exclude-inbound-port", file=sys.stderr)
+        _warn("without agent:read, the agent's ports need -exclude-inbound-port")
         return set()
     tags = member.get("Tags") or {}
     port_texts = {str(member.get("Port", "")), tags.get("port", ""), tags.get("wan_join_port", "")}

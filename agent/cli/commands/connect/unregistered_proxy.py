@@ -90,7 +90,13 @@ class ProxyRegistration:
             "Address": description["Address"],
             "Port": description["Port"],
             "Proxy": {"DestinationServiceName": service},
-            "Check": {"CheckID": self._check, "Name": "proxy heartbeat", "TTL": "30s", "Status": PASSING},
+            "Check": {
+                "CheckID": self._check,
+                "Name": "proxy heartbeat",
+                "TTL": "30s",
+                "Status": PASSING,
+                "Notes": "Built-in proxy will heartbeat this check.",
+            },
         }
 
     async def keep_registered(self) -> None:

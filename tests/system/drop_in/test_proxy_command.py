@@ -1,0 +1,89 @@
+"""`connect proxy`, and `troubleshoot` beside an Envoy."""
+
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.process import free_ports
+from tests.support.tools import lacking
+from tests.system.drop_in.web_server import serve
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server(primary_datacenter="dc1")
+
+
+def register_proxy(server, service, port, **proxy):
+    body = {"Kind": "connect-proxy", "Name": f"{service}-proxy", "Address": "127.0.0.1", "Port": port}
+    server.put("agent/service/register", body | {"Proxy": {"DestinationServiceName": service, **proxy}})
+
+
+def is_open(port, host="127.0.0.1"):
+    with socket.socket() as connection:
+        return connection.connect_ex((host, port)) == 0
+
+
+def responds(port):
+    with socket.create_connection(("127.0.0.1", port), 10) as connection:
+        connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        return connection.recv(100).startswith(b"HTTP/1.0 200")
+
+
+def test_the_proxy_in_the_environment_waits_for_its_registration(server):
+    port, local = free_ports(2)
+    with server.running("connect", "proxy", CONNECT_PROXY_ID="late-proxy") as process:
+        assert any("unknown" in line for line in process.stdout)
+        register_proxy(server, "late", port, LocalServicePort=local)
+        server.until(lambda: is_open(port))
+
+
+def test_localhost_is_not_every_address(server):
+    port, local = free_ports(2)
+    with server.running("connect", "proxy", "-service=a", f"-listen=localhost:{port}", f"-service-addr=:{local}"):
+        server.until(lambda: is_open(port))
+        assert not is_open(port, "127.0.0.2")
+
+
+def test_upstreams_are_in_the_datacenter_of_the_flag(server, lab):
+    far = lab.start_server(datacenter="dc2", primary_datacenter="dc1", retry_join_wan=[server.address("serf_wan")])
+    far.until(lambda: far.get("connect/ca/roots")["Roots"])
+    public, local = free_ports(2)
+    with serve() as web:
+        called = "-service=db", f"-listen=127.0.0.1:{public}", f"-service-addr={web.address}", "-register"
+        caller = "-service=me", f"-upstream=db:{local}", "-datacenter=dc2"
+        with far.running("connect", "proxy", *called), server.running("connect", "proxy", *caller):
+            server.until(lambda: responds(local))
+            assert "heartbeat" in far.get("agent/checks")["db-proxy-ttl"]["Notes"]
+
+
+def test_troubleshoot_knows_queries_and_directly_dialed_services(lab):
+    binary = Path(sys.executable).with_name("envoy")
+    if not binary.exists():
+        lacking("needs lictor[envoy]")
+    server = lab.start_server()
+    admin, public, outbound, local, other = free_ports(5)
+    server.put("agent/service/register", {"Name": "db"})
+    register_proxy(server, "db", other, Mode="transparent", TransparentProxy={"DialedDirectly": True})
+    server.call("POST", "query", {"Name": "near", "Service": {"Service": "db"}})
+    query = {"DestinationType": "prepared_query", "DestinationName": "near", "LocalBindPort": local}
+    transparent = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": outbound}}
+    register_proxy(server, "web", public, Upstreams=[query], **transparent)
+
+    def troubleshoot(*words):
+        return server.cli("troubleshoot", *words, f"-envoy-admin-endpoint=127.0.0.1:{admin}").stdout
+
+    envoy = "connect", "envoy", "-proxy-id=web-proxy", f"-envoy-binary={binary}", "-ignore-envoy-compatibility"
+    addresses = f"-admin-bind=127.0.0.1:{admin}", f"-grpc-addr={server.address('grpc')}"
+    with server.running(*envoy, *addresses, "--", "-l", "off") as process:
+        try:
+            server.until(lambda: is_open(local))
+            both = "-upstream-envoy-id=db", "-upstream-ip=127.0.0.1"
+            server.until(lambda: "resources are valid" in troubleshoot("proxy", *both))
+            assert "✓ Listener for" in troubleshoot("proxy", "-upstream-envoy-id=prepared_query")
+            assert "(explicit upstreams only) (1)" in troubleshoot("upstreams")
+        finally:
+            process.terminate()
+            process.wait()
