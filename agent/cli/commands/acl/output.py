@@ -5,6 +5,8 @@ import json
 import re
 from typing import Any
 
+from agent.cli.output import format_go_json
+
 Row = dict[str, Any]
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d(?:\.\d+)?)(Z|([+-]\d\d):(\d\d))")
@@ -71,18 +73,11 @@ def format_json(value: Any, fields: tuple[str, ...]) -> str:
     selected = (
         [_select_fields(row, fields) for row in value] if isinstance(value, list) else _select_fields(value, fields)
     )
-    return _encode_json(selected, 4)
+    return format_go_json(selected, 4)
 
 
 def _sort_keys(config: Row) -> Any:
     return json.loads(json.dumps(config, sort_keys=True))
-
-
-def _encode_json(value: Any, indent: int) -> str:
-    text = json.dumps(value, indent=indent, ensure_ascii=False)
-    for character in "<>&\u2028\u2029":
-        text = text.replace(character, f"\\u{ord(character):04x}")
-    return text
 
 
 def _select_fields(row: Row, fields: tuple[str, ...]) -> Row:
@@ -244,7 +239,7 @@ def format_method(row: Row, meta: bool = False) -> list[str]:
     pairs += [("DisplayName", row["DisplayName"])] if row.get("DisplayName") else []
     pairs.append(("Description", row.get("Description", "")))
     pairs += [(name, row[name]) for name in ("MaxTokenTTL", "TokenLocality") if row.get(name)]
-    config = _encode_json(_sort_keys(row.get("Config") or {}), 2)
+    config = format_go_json(_sort_keys(row.get("Config") or {}), 2)
     head = _align_pairs([*pairs, *(_index_pairs(row, False) if meta else [])], 15)
     return [*head, *_format_namespace_rules(row.get("NamespaceRules") or []), "Config:", config]
 
