@@ -145,7 +145,7 @@ def update(flags: Flags) -> int:
     }
     if any(templated):
         body["TemplatedPolicies"] = merge_grants("TemplatedPolicies", templated, "", merge_templated_policies)
-    return print_object(flags, api.put(f"/v1/acl/token/{accessor}", body), TOKEN, format_token)
+    return print_object(flags, api.put(f"/v1/acl/token/{existing['AccessorID']}", body), TOKEN, format_token)
 
 
 def clone(flags: Flags) -> int:
