@@ -243,8 +243,8 @@ def _is_local_token_read(context: Dispatcher, args: ACLTokenGetRequest | ACLToke
     tokens = context.fsm.store.acl.tokens
     if isinstance(args, ACLTokenListRequest):  # Each datacenter has its own auth methods.
         return len(tokens) > 0 or bool(args.auth_method)
-    if args.token_id_type == "secret":  # With `expanded`, a client agent is resolving a token.
-        return args.expanded or context.acl.is_local(args.token_id)
+    if args.token_id_type == "secret":
+        return context.acl.is_local(args.token_id)
     return tokens.stored_id(args.token_id) in tokens
 
 

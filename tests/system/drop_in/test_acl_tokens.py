@@ -90,3 +90,10 @@ def test_local_tokens_need_no_replication(lictor_only, secondary):
     assert secondary.get(path) == secondary.get("acl/token/self", token=token["SecretID"]) == token
     assert secondary.get("acl/tokens") == [token]
     secondary.call("DELETE", path)
+
+
+def test_a_client_agent_resolves_tokens_that_are_not_replicated(shared_lab, primary, secondary):
+    client = shared_lab.start_client(secondary, acl=ACL, primary_datacenter="dc1")
+    for is_local, status in ((False, 200), (True, 403)):
+        token = primary.put("acl/token", {"Local": is_local, "Policies": [{"Name": "global-management"}]})
+        assert client.send("GET", "agent/self", token=token["SecretID"]).status == status
