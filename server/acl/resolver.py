@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+import msgspec
+
 from eventloop.offload import Unanswered, run_or_offload
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
@@ -262,7 +264,7 @@ class Resolver:
         templated = [templated_policy(one, namespace, has_namespaces) for one in given]
         # A template's rules may be those of an identity, or be given twice, for different datacenters.
         different = {(policy.id, *(policy.datacenters or ())): policy for policy in templated}
-        return [*{policy.id: policy for policy in policies}.values(), *different.values()]
+        return [*_merge_datacenters(policies), *different.values()]
 
     def roles(self, token: ACLToken) -> list[ACLRole]:
         """Return the roles of a token."""
@@ -281,6 +283,17 @@ def authorizer_of(token: ACLTokenResponse, datacenter: str, default_allow: bool)
     return TokenAuthorizer(
         row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces, row.service_account
     )
+
+
+def _merge_datacenters(policies: list[ACLPolicy]) -> Iterable[ACLPolicy]:
+    """Return each policy once. That of a repeated identity applies in all datacenters that are named for it."""
+    merged: dict[str, ACLPolicy] = {}
+    for policy in policies:
+        if earlier := merged.get(policy.id):
+            datacenters = {*(earlier.datacenters or ()), *(policy.datacenters or ())}
+            policy = msgspec.structs.replace(policy, datacenters=sorted(datacenters) or None)
+        merged[policy.id] = policy
+    return merged.values()
 
 
 def _applicable_rules(policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool) -> Iterator[Rules]:

@@ -106,9 +106,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
         role,
         policies=normalize_links(role.policies, acl, "policy", namespace),
         service_identities=sorted(services, key=lambda identity: identity.service_name) if services else None,
-        node_identities=sorted(nodes, key=lambda identity: (identity.node_name, identity.datacenter))
-        if nodes
-        else None,
+        node_identities=nodes,
         templated_policies=templated,
     )
     role = msgspec.structs.replace(role, hash=role_hash(role))

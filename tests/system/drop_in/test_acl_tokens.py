@@ -97,3 +97,14 @@ def test_a_client_agent_resolves_tokens_that_are_not_replicated(shared_lab, prim
     for is_local, status in ((False, 200), (True, 403)):
         token = primary.put("acl/token", {"Local": is_local, "Policies": [{"Name": "global-management"}]})
         assert client.send("GET", "agent/self", token=token["SecretID"]).status == status
+
+
+@pytest.mark.parametrize(("own", "inherited", "is_allowed"), [(["dc1"], ["dc2"], True), (["dc2"], None, False)])
+def test_a_repeated_identity_applies_in_the_named_datacenters(primary, own, inherited, is_allowed):
+    def grant(datacenters):
+        return {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": datacenters}]}
+
+    role = primary.put("acl/role", {"Name": str(uuid.uuid4()), **grant(inherited)})
+    secret = primary.put("acl/token", {"Roles": [{"ID": role["ID"]}], **grant(own)})["SecretID"]
+    question = {"Resource": "service", "Access": "write", "Segment": "web"}
+    assert primary.call("POST", "internal/acl/authorize", [question], secret)[0]["Allow"] is is_allowed
