@@ -254,6 +254,9 @@ async def _forward_to_datacenter(
     """Forward a call to a server of another datacenter."""
     if passed.final or passed.datacenters >= MAX_DATACENTERS:
         raise NoPathToDatacenter()
+    token = context.fsm.store.acl.token_by_secret(getattr(args, "token", ""))
+    if token is not None and token.local:  # It is not valid there, so the call has the anonymous token's permissions.
+        args = msgspec.structs.replace(args, token="")
     forwarding = ForwardingInfo(False, passed.datacenters + 1)
     last_error: ConnectionError | None = None
     for address in context.route(datacenter):

@@ -108,3 +108,9 @@ def test_a_repeated_identity_applies_in_the_named_datacenters(primary, own, inhe
     secret = primary.put("acl/token", {"Roles": [{"ID": role["ID"]}], **grant(own)})["SecretID"]
     question = {"Resource": "service", "Access": "write", "Segment": "web"}
     assert primary.call("POST", "internal/acl/authorize", [question], secret)[0]["Allow"] is is_allowed
+
+
+def test_a_local_token_is_anonymous_in_other_datacenters(primary, secondary):
+    secret = primary.put("acl/token", {"Local": True, "Policies": [{"Name": "global-management"}]})["SecretID"]
+    assert primary.get("catalog/nodes?dc=dc2") != []
+    assert primary.get("catalog/nodes?dc=dc2", token=secret) == []
