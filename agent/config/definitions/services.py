@@ -113,11 +113,10 @@ def validate_address(address: str) -> None:
         raise DefinitionError("Invalid service address")
 
 
-def validate_families(tagged: Mapping[str, ServiceAddress]) -> None:
-    """Raise DefinitionError for an IP address under a tag of the other family, where DNS cannot use it."""
-    for tag in ("lan_ipv4", "lan_ipv6", "wan_ipv4"):  # Consul accepts anything as `wan_ipv6`.
-        if tag in tagged and (family := _family_of(tagged[tag].address)) and not tag.endswith(family):
-            raise DefinitionError(f'Service tagged address "{tag}" must be a valid {tag[4:]} address', 500)
+def find_mistagged(tagged: Mapping[str, ServiceAddress]) -> list[str]:
+    """Return the tags that have an IP address of the other family, which DNS cannot use."""
+    tags = ("lan_ipv4", "lan_ipv6", "wan_ipv4", "wan_ipv6")
+    return [tag for tag in tags if tag in tagged and not tag.endswith(_family_of(tagged[tag].address))]
 
 
 def _family_of(address: str) -> str:

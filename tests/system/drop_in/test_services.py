@@ -104,9 +104,12 @@ def test_a_check_from_the_api_follows_the_tags_of_its_service(agent, step):
     agent.until(lambda: agent.get(f"health/checks/{step}")[0]["ServiceTags"] == ["new"], 20)
 
 
+def test_a_tagged_address_of_the_wrong_family_is_accepted_as_in_earlier_releases(lictor_only, agent):
+    agent.put("agent/service/register", {"Name": "mistagged", "TaggedAddresses": {"lan_ipv4": {"Address": "::1"}}})
+    agent.until(lambda: "wrong IP family: service=mistagged tag=lan_ipv4" in agent.log.read_text())
+
+
 def test_tagged_addresses_have_their_family(agent):
-    wrong = {"Name": "family", "TaggedAddresses": {"lan_ipv4": {"Address": "::1"}}}
-    assert agent.send("PUT", "agent/service/register", wrong).status == 500
     agent.put("agent/service/register", {"Name": "family", "Address": "::ffff:192.0.2.1"})
     assert sorted(agent.get("agent/service/family")["TaggedAddresses"]) == ["lan_ipv4", "wan_ipv4"]
 

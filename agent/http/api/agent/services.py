@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import logging
 from functools import partial
 from typing import Any
 
@@ -11,8 +12,8 @@ from agent.config.definitions.services import (
     DefinitionError,
     ExpandedService,
     expand,
+    find_mistagged,
     validate_address,
-    validate_families,
     validate_statuses,
 )
 from agent.http.api.agent.lookups import (
@@ -38,6 +39,8 @@ from model.go.json import encode_json
 from model.namespaces import spelled
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.catalog import NodeService, ServiceDefinition
+
+log = logging.getLogger("lictor.agent")
 
 ENABLE = Param("enable", "true enables maintenance mode, false disables it.", "truth", required=True)
 REASON = Param("reason", "The reason, shown in the maintenance check.")
@@ -164,7 +167,8 @@ def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[Expanded
     try:
         if definition.name:  # A missing name is reported first.
             validate_address(definition.address)
-            validate_families(definition.tagged_addresses or {})
+        for tag in find_mistagged(definition.tagged_addresses or {}):
+            log.warning("A tagged address has the wrong IP family: service=%s tag=%s", definition.name, tag)
         parts = expand(definition, config.node_name, config.enable_script_checks, registrations.allocate_sidecar_port)
         validate_statuses(check for part in parts for _, check in part.checks)
     except DefinitionError as error:
