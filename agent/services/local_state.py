@@ -547,6 +547,8 @@ class LocalState:
                     for key in ids
                 ]
             )
+        if gone := set(services) - self._removed_services:  # Their checks went with them.
+            self._removed_checks = {check: owner for check, owner in self._removed_checks.items() if owner not in gone}
 
     async def _deregister(self, kind: str, key: ScopedID) -> None:
         try:
@@ -556,7 +558,6 @@ class LocalState:
                 raise
         if kind == "service":
             self._removed_services.discard(key)
-            self._removed_checks = {check: owner for check, owner in self._removed_checks.items() if owner != key}
         else:
             self._removed_checks.pop(key, None)
 

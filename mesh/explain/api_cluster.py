@@ -184,7 +184,8 @@ class ApiCluster:
         if isinstance(services, Unknown):
             return services
         result: list[CheckServiceNode] = []
-        for name in [item["Name"] for item in services or () if item.get("Kind") == query.kind][:MAX_GATEWAYS]:
+        names = [item["Name"] for item in services or () if item.get("Kind") == query.kind and not item.get("PeerName")]
+        for name in names[:MAX_GATEWAYS]:
             rows = self.instances(InstanceQuery(ServiceRef(name), query.datacenter))
             if isinstance(rows, Unknown):
                 return rows
