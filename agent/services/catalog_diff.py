@@ -11,7 +11,7 @@ from model.budget import charge
 from model.kinds import SERF_HEALTH
 from model.names import SERVERS_SERVICE
 from model.scoped_ids import ScopedID, check_key, owner_key, service_key
-from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService
+from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress
 
 _SERVERS_SERVICE = ScopedID(SERVERS_SERVICE)
 _SERF_HEALTH = ScopedID(SERF_HEALTH)
@@ -89,11 +89,9 @@ def adopt_catalog_tags(
 
 
 def is_same_service(local: NodeService, remote: NodeService | None) -> bool:
-    """Return whether the catalog's row matches the agent's, apart from a virtual address, which the catalog adds."""
+    """Return whether the catalog's row matches the agent's, apart from virtual addresses, which the catalog adds."""
     if remote is None:
         return False
-    remote_addresses = {key: value for key, value in (remote.tagged_addresses or {}).items() if key != VIRTUAL_TAG}
-    local_addresses = {key: value for key, value in (local.tagged_addresses or {}).items() if key != VIRTUAL_TAG}
     normalized = msgspec.structs.replace(
         remote,
         tagged_addresses=None,
@@ -102,9 +100,14 @@ def is_same_service(local: NodeService, remote: NodeService | None) -> bool:
         meta=remote.meta or None,
         tags=remote.tags or None,
     )
-    return local_addresses == remote_addresses and normalized == msgspec.structs.replace(
+    return _own_addresses(local) == _own_addresses(remote) and normalized == msgspec.structs.replace(
         local, tagged_addresses=None, create_index=0, modify_index=0, meta=local.meta or None, tags=local.tags or None
     )
+
+
+def _own_addresses(service: NodeService) -> dict[str, ServiceAddress]:
+    """Return the tagged addresses that are not virtual. A terminating gateway has one of those for each service."""
+    return {tag: item for tag, item in (service.tagged_addresses or {}).items() if tag.partition(":")[0] != VIRTUAL_TAG}
 
 
 def _is_same_check(local: HealthCheck, remote: HealthCheck | None, ignore_output: bool) -> bool:

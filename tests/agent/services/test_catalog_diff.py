@@ -36,9 +36,10 @@ def _compare(
     )
 
 
-def test_fields_added_by_the_catalog_are_not_differences() -> None:
+@pytest.mark.parametrize("tag", ["consul-virtual", "consul-virtual:db"])
+def test_fields_added_by_the_catalog_are_not_differences(tag: str) -> None:
     stored = msgspec.structs.replace(
-        WEB, create_index=7, modify_index=9, tagged_addresses={"consul-virtual": {"Address": "240.0.0.1"}}
+        WEB, create_index=7, modify_index=9, tagged_addresses={tag: {"Address": "240.0.0.1"}}
     )
     check = msgspec.structs.replace(ALIVE, create_index=7, modify_index=9, service_name="web", service_tags=["v1"])
     node = msgspec.structs.replace(NODE, create_index=1, modify_index=2, datacenter="dc1")
