@@ -96,6 +96,8 @@ def test_a_gate_shares_the_exports(lictor_only, primary, secondary):
     secondary.until(lambda: read_exports(secondary) == ["db"])
     secondary.put("config", exports_of("web"))
     assert read_exports(primary) == ["web"]
+    assert secondary.cli("services", "export", "-name=api", "-consumer-peers=p").returncode == 0
+    assert read_exports(primary) == ["web", "api"]
     assert secondary.cli("operator", "feature", "set", "peering-shared-exports", "disabled").returncode == 0
     secondary.until(lambda: secondary.send("GET", EXPORTS).status == 404)
 

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from agent.cli.client import create_client
@@ -11,6 +11,8 @@ from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
+from model.go.text import go_quote
 from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 
@@ -29,15 +31,17 @@ def export(flags: Flags) -> int:
     shared = api.within(DEFAULT_NAMESPACE if api.namespace else "")  # The entry is in `default`, for all namespaces.
     if stored(api.namespace) and api.namespace != ANY_NAMESPACE and not shared.find(f"/v1/namespace/{api.namespace}"):
         return fail(f'Namespace "{api.namespace}" does not exist')
-    entry = _fetch_entry(shared)
     service = {"Name": name, **({"Namespace": api.namespace} if stored(api.namespace) else {})}
-    services = _add_consumers(entry.get("Services") or [], service, consumers)
-    body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
-    if not shared.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
-        return fail("The exported services were modified concurrently. Try again")
+    for entry in _fetch_entries(shared):
+        services = _add_consumers(entry.get("Services") or [], service, consumers)
+        body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": "default", "Meta": entry.get("Meta"), "Services": services}
+        if shared.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
+            break
+    else:
+        return fail("The exported services were modified concurrently. Try again, in the primary datacenter")
     to = [f'cluster peers "{",".join(peers)}"'] if peers else []
     to += [f'partitions "{",".join(partitions)}"'] if partitions else []
-    print(f'Successfully exported service "{name}" to {" and to ".join(to)}')
+    print(f"Successfully exported service {go_quote(name)} to {' and to '.join(to)}")
     _warn_of_overridden(entry.get("Services") or [], services)
     return 0
 
@@ -95,9 +99,15 @@ def _parse_names(flags: Flags, flag: str) -> list[str]:
     return names
 
 
-def _fetch_entry(api: ApiClient) -> dict[str, Any]:
-    """Return the current entry, or an empty one."""
-    return api.find(f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default") or {"Name": "default"}
+def _fetch_entries(api: ApiClient) -> Iterator[dict[str, Any]]:
+    """Yield this datacenter's entry, then the primary's: a replica has its own index. A missing one is empty."""
+    path = f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default"
+    yield api.find(path) or {}
+    try:
+        primary = api.get("/v1/agent/self")["Config"]["PrimaryDatacenter"]
+    except ApiError:  # An export does not need `agent:read`.
+        return
+    yield api.find(path, dc=primary) or {}
 
 
 def _add_consumers(
