@@ -317,6 +317,6 @@ class Client(SubscribingCaller):
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics in the form of `consul info`."""
         return {
-            "consul": {"acl": "disabled", "known_servers": str(len(self.router.servers)), "server": "false"},
+            "consul": {"known_servers": str(len(self.router.servers)), "server": "false"},
             "serf_lan" if self.config.has_gossip else "attachment": self.gossip.stats(),
         }

@@ -135,6 +135,8 @@ class AgentTokens:
         except (OSError, msgspec.DecodeError):  # The error's text might contain a secret.
             log.error("cannot read the stored tokens, using those of the configuration: file=%s", self._path)
             return
+        if stored.get("agent_recovery"):
+            stored.pop("agent_master", None)  # Its former name.
         persisted = {TOKEN_KINDS[name]: secret for name, secret in stored.items() if name in TOKEN_KINDS and secret}
         self._overrides = persisted | self._overrides
         for kind in persisted:

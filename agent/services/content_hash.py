@@ -47,6 +47,13 @@ _EXPOSED = struct_hasher(
         "ParsedFromCheck": hash_bool,
     },
 )
+_ACCESS_LOGS = struct_hasher(
+    "AccessLogsConfig",
+    {
+        **dict.fromkeys(("Enabled", "DisableListenerLogs"), hash_bool),
+        **dict.fromkeys(("Type", "Path", "JSONFormat", "TextFormat"), hash_string),
+    },
+)
 _PROXY = struct_hasher(
     "AgentServiceConnectProxyConfig",
     {
@@ -60,6 +67,8 @@ _PROXY = struct_hasher(
         "Upstreams": list_hasher(_UPSTREAM),
         "MeshGateway": _MESH_GATEWAY,
         "Expose": struct_hasher("ExposeConfig", {"Checks": hash_bool, "Paths": list_hasher(_EXPOSED)}),
+        "AccessLogs": pointer_hasher(_ACCESS_LOGS),
+        "EnvoyExtensions": list_hasher(hash_any),  # Always empty: the API does not show them.
     },
     newer_fields={"LocalServicePorts": _PORTS},
 )

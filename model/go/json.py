@@ -375,6 +375,8 @@ def from_json(
             continue
         if item is None:
             continue
+        if style == "agent" and item in ([], {}) and field.attribute in values:
+            continue  # Another spelling of the field has the value.
         where = f"{path}.{field.name}" if path else field.name
         if field.kind is int and not field.marker and item.__class__ in (int, float):
             _check_range(field, item, where, _owner_name(cls.__name__, style))

@@ -10,6 +10,7 @@ from model.codec.wire import (
     OMIT,
     OMIT_ZERO,
     WIRE_OMIT,
+    Duration,
     Name,
     OwnNamespace,
     OwnPartition,
@@ -341,7 +342,7 @@ class HealthCheckDefinition(Wire, frozen=True):
     tcp_use_tls: Annotated[bool, OMIT, WIRE_OMIT] = False
     tls_server_name: Annotated[str, OMIT] = ""
     tls_skip_verify: Annotated[bool, OMIT] = False
-    ttl: Annotated[ReadableDuration, OMIT] = 0
+    ttl: Annotated[Duration, OMIT] = 0
     timeout: Annotated[ReadableDuration, OMIT] = 0
     udp: Annotated[str, OMIT] = ""
 

@@ -421,6 +421,7 @@ class RaftNode:
             "latest_configuration_index": str(status.configuration_index),
             "log_flushes": str(engine.flushes),
             "num_peers": str(max(0, len(status.configuration.voters) - 1)),
+            "protocol_version": "3",  # As in the gossip tag `raft_vsn`.
             "state": status.role,
             "term": str(status.term),
         }

@@ -46,7 +46,7 @@ def validate_definition(check: CheckType) -> str:
         return "TTL must be > 0 for TTL checks"
     if check.output_max_size < 0:
         return "MaxOutputMaxSize must be positive"
-    if check.failures_before_warning > check.failures_before_critical:
+    if check.failures_before_warning and check.failures_before_warning > check.failures_before_critical:
         return "FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
     return ""
 

@@ -5,6 +5,7 @@ from agent.cli.flags import Flags
 from agent.cli.output import fail, print_json
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
+from model.go.text import go_quote
 from model.namespaces import ANY_NAMESPACE
 
 
@@ -26,7 +27,7 @@ def maint(flags: Flags) -> int:
     word = "enabled" if enable else "disabled"
     if flags["service"]:
         api.call("PUT", f"/v1/agent/service/maintenance/{flags['service']}", params)
-        print(f'Service maintenance is now {word} for "{flags["service"]}"')
+        print(f"Service maintenance is now {word} for {go_quote(flags['service'])}")
     else:
         api.call("PUT", "/v1/agent/maintenance", params)
         print(f"Node maintenance is now {word}")

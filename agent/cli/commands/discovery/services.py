@@ -17,7 +17,7 @@ from mesh.services.native import GRPC_NATIVE
 from model.go.durations import SECOND, format_duration
 from model.go.errors import format_address
 from model.go.text import go_quote
-from model.kinds import CHECK_STATUSES, PASSING, SLEEPING, EntryKind
+from model.kinds import CHECK_STATUSES, CRITICAL, PASSING, SLEEPING, EntryKind
 from model.namespaces import ANY_NAMESPACE
 
 _REFUSED_WITH_FILES = (
@@ -155,6 +155,11 @@ def _applies_to(check: dict[str, Any], service: dict[str, Any]) -> bool:
     return is_own or not check["ServiceID"]
 
 
+def _severity(check: dict[str, Any]) -> int:
+    """Rank a check's status. A file may give it an unknown one, which counts as critical."""
+    return CHECK_STATUSES.index(check["Status"] if check["Status"] in CHECK_STATUSES else CRITICAL)
+
+
 def list_services(flags: Flags) -> int:
     """List the agent's services with their health, and the reason for any that is unhealthy."""
     api = create_client(flags)
@@ -164,7 +169,7 @@ def list_services(flags: Flags) -> int:
     for service in sorted(services.values(), key=lambda row: (row.get("Namespace", ""), row["ID"])):
         identifier = f"{service['Namespace']}/{service['ID']}" if api.namespace == ANY_NAMESPACE else service["ID"]
         own_checks = [check for check in checks.values() if _applies_to(check, service)]
-        worst = max(own_checks, key=lambda check: CHECK_STATUSES.index(check["Status"]), default={"Status": PASSING})
+        worst = max(own_checks, key=_severity, default={"Status": PASSING})
         reason = "" if worst["Status"] == PASSING else worst.get("Output") or worst.get("Notes") or worst["Name"]
         address = service["SocketPath"] if service.get("SocketPath") else f"{service['Address']}:{service['Port']}"
         is_sleeping = worst["Status"] == PASSING and any(check["Type"] == SLEEPING for check in own_checks)
@@ -258,6 +263,9 @@ def deregister(flags: Flags) -> int:
     for definition in definitions:
         name = definition.get("Name", "")
         identifier = definition.get("ID") or name
+        if not identifier:
+            print("Warning: skipped a service that has no ID and no name", file=sys.stderr)
+            continue
         try:
             api.within(definition.get("Namespace") or api.namespace).put(f"/v1/agent/service/deregister/{identifier}")
         except ApiError as error:

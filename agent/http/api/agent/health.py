@@ -31,7 +31,9 @@ def _aggregate_status(request: ApiRequest, service_id: ScopedID) -> tuple[str, l
     for check in checks:
         if check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE):
             return MAINTENANCE, checks
-        if check.status == CRITICAL or (check.status == WARNING and status == PASSING):
+        if check.status not in (PASSING, WARNING):  # A file may give a check any initial status.
+            status = CRITICAL
+        elif status == PASSING:
             status = check.status
     return status, checks
 
@@ -76,9 +78,9 @@ def _respond(request: ApiRequest, status_code: int, reason: str, body: Any) -> A
 )
 async def health_by_id(request: ApiRequest) -> ApiResponse:
     """The health of one service, as a status code."""
-    _, service_row = await find_requested_service(request)
     if not request.rest:
         raise HttpError(500, "Missing serviceID")
+    _, service_row = await find_requested_service(request)
     if service_row is None:
         missing_body = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return _respond(request, 404, f"ServiceId {request.rest} not found", missing_body)

@@ -28,9 +28,7 @@ async def resolve_id(request: ApiRequest, named: str = "") -> tuple[ScopedID, Au
 
 
 async def find_requested_service(request: ApiRequest) -> tuple[ScopedID, NodeService | None]:
-    """Return the key that the path names, and its service. The token is resolved only if namespaces are enabled."""
-    if not request.agent.namespaces.enabled:
-        return ScopedID(request.rest), request.agent.local.services.get(ScopedID(request.rest))
+    """Return the key that the path names, and its service. Raises RpcError."""
     key, authz = await resolve_id(request)
     return key, find_service(request, authz, key)
 

@@ -80,6 +80,8 @@ def _xds(config: Config) -> dict[str, Any]:
 def stats(agent: AgentContext) -> dict[str, dict[str, str]]:
     """Return sections of statistics, as `info` shows them."""
     local, is_enterprise = agent.local, agent.config.report_enterprise
+    cluster = agent.delegate.stats()
+    cluster["consul"].setdefault("acl", "enabled" if agent.config.acl.enabled else "disabled")
     return {
         "agent": {
             "check_monitors": str(agent.checks.count_checks()[0]),
@@ -96,7 +98,7 @@ def stats(agent: AgentContext) -> dict[str, dict[str, str]]:
             "version_metadata": _ENTERPRISE if is_enterprise else "",
         },
         **({"license": {"features": "Namespaces"}} if is_enterprise else {}),
-        **agent.delegate.stats(),
+        **cluster,
         "runtime": {
             "arch": platform.machine(),
             "cpu_count": str(os.cpu_count()),
