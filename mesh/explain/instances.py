@@ -79,6 +79,8 @@ def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, 
     if (is_remote and mode in ("local", "remote")) or (target.peer and mode == "local"):
         _check_gateways(target, cluster, datacenter if mode == "remote" else "", findings)
     only_passing = target.subset.only_passing
+    if query.filter and not endpoints_of(ignore_stopping(rows), is_remote, only_passing):
+        rows = _find_subset_gateways(cluster, query, only_passing) or rows
     usable = [row for row in rows if endpoints_of([row], is_remote, only_passing)]
     if not usable:
         rows = ignore_stopping(rows)
@@ -107,6 +109,14 @@ def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, 
     for row in rows:
         _explain_instance(row, [] if isinstance(plain, Unknown) else plain, only_passing, words, findings)
     return ()
+
+
+def _find_subset_gateways(cluster: Cluster, query: InstanceQuery, only_passing: bool) -> Rows:
+    """Return the terminating gateways that lead to healthy instances of a subset."""
+    in_mesh, own = cluster.instances(query._replace(filter="")), cluster.instances(query._replace(connect=False))
+    if isinstance(in_mesh, Unknown) or isinstance(own, Unknown) or not endpoints_of(own, False, only_passing):
+        return ()
+    return [row for row in in_mesh if row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY]
 
 
 _DISTANCES = ("in the same zone", "in the same region, as none is in the same zone", "elsewhere, as none is nearby")

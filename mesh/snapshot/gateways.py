@@ -51,7 +51,7 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
-from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
+from mesh.snapshot.traffic import alpn_protocols, hash_policies, reachable_instances, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
@@ -218,7 +218,7 @@ def _subset_endpoints(draft: Draft, service: ServiceRef, subset: ServiceResolver
         only_passing=subset.only_passing,
         namespace=service.namespace,
     )
-    return draft.instances(dependency).endpoints
+    return reachable_instances(draft, dependency).endpoints
 
 
 def _local_cluster(

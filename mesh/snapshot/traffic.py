@@ -507,6 +507,20 @@ class _ChainTranslator:
         )
 
 
+def reachable_instances(draft: Draft, dependency: Endpoints) -> Instances:
+    """Return some instances, with the terminating gateways that lead to others of their subset and named port.
+
+    A gateway's own registration has neither. Only a subset without endpoints in the mesh looks for gateways.
+    """
+    instances = draft.instances(dependency)
+    gateways = instances.outside if dependency.port else ()
+    if dependency.connect and dependency.filter and instances.endpoints == () and not gateways:
+        gateways = draft.instances(msgspec.structs.replace(dependency, filter="")).outside
+    if gateways and draft.instances(msgspec.structs.replace(dependency, connect=False)).endpoints:
+        return msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *gateways))
+    return instances
+
+
 def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", connect: bool = True) -> Instances:
     """Return the instances of a target, at a named port if given, or the gateways on the way to them.
 
@@ -528,13 +542,11 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
             port=port,
             namespace=namespace,
         )
-    instances = draft.instances(dependency)
+    instances = reachable_instances(draft, dependency)
     if target.peer and draft.namespace and instances.endpoints and not instances.peer_has_namespaces:
         # Its proxies could take this caller for the one of the same name in `default`.
         draft.add_problem(f"peer {target.peer} has no namespaces, so only services in default can call its services")
         instances = msgspec.structs.replace(instances, endpoints=())
-    if port and instances.outside and draft.instances(msgspec.structs.replace(dependency, connect=False)).endpoints:
-        instances = msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *instances.outside))
     mode = target.mesh_gateway.mode
     if mode not in ("", "none", "local", "remote"):
         label = naming.service_label(target.service, namespace)

@@ -847,6 +847,15 @@ HEALTHY: dict[str, tuple[Callable[[World], Any], Mapping[str, str]]] = {
         ),
         {},
     ),
+    "a subset behind a terminating gateway": (
+        both(
+            leave_the_mesh,
+            lambda w: w.write(
+                Kind="service-resolver", Name="db", DefaultSubset="a", Subsets={"a": {"Filter": 'Service.ID == "db-1"'}}
+            ),
+        ),
+        {},
+    ),
     "a named port behind a terminating gateway": (
         both(
             leave_the_mesh,

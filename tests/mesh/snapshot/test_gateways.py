@@ -213,6 +213,23 @@ async def test_addresses_outside_the_mesh_are_reached_through_a_terminating_gate
     assert f"destination.{name}" not in found.endpoints
 
 
+@pytest.mark.parametrize(("subset", "addresses"), [("old", ["10.0.0.1"]), ("new", ["10.0.0.4"]), ("empty", [])])
+async def test_a_subset_outside_the_mesh_is_called_at_its_terminating_gateway(
+    world: World, subset: str, addresses: list[str]
+) -> None:
+    subsets = {subset: {"Filter": f"Service.Meta.v == {subset}"}}
+    await world.write(Kind="service-resolver", Name="web", DefaultSubset=subset, Subsets=subsets)
+    await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "web"}])
+    await gateway(world, "terminating-gateway")
+    await world.register("old", "10.0.0.3", Service="web", Port=1, Meta={"v": "old"})
+    await world.register("new", "10.0.0.4", Service="web", Port=1, Meta={"v": "new"}, Connect={"Native": True})
+    client = await world.sidecar("client", "10.0.0.2", Upstreams=[{"DestinationName": "web", "LocalBindPort": 9000}])
+    relay = await world.register("relay", "10.0.0.5", Service="relay", Kind="mesh-gateway", Port=8443)
+    for proxy in (client, relay):
+        endpoints = (await world.compose(proxy)).endpoints[f"{subset}.web.{TAIL}"]
+        assert [endpoint.address for endpoint in endpoints] == addresses
+
+
 async def test_a_mesh_gateway_forwards_by_server_name(world: World) -> None:
     await world.write(Kind="service-resolver", Name="web", Subsets={"v1": {"Filter": "Service.Meta.v == 1"}})
     await world.sidecar("web", "10.0.0.2")
