@@ -27,7 +27,7 @@ from model.errors import AccessDenied, NamespacesDisabled, QueryNotFound, RpcErr
 from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.store.clock_cache import Admission
-from model.structs.base import Query, index_of
+from model.structs.base import Meta, Query, index_of
 from model.targets import describe_target
 from model.token_bucket import TokenBucket
 from rpc.caller import Caller
@@ -111,7 +111,7 @@ class _Entry:
         self.heard = now
         self.used = now
         self.lost: float | None = None
-        """When the servers became unreachable; None while they are reachable."""
+        """When contact with the servers or their leader was lost; None while there is some."""
         self.long_poll: LongPoll[None] | None = None
         """None for a plain entry. It runs exactly while the entry is in the cache."""
         self.is_closed = False
@@ -127,7 +127,12 @@ class _Entry:
             self.followed = FollowedReply(reply, self.long_poll is not None)
             self.followed.encoded[LASTING] = self.lasting
         self.reply, self.heard, self.lost = reply, now, None
+        if isinstance(reply, Meta) and reply.last_contact and not reply.known_leader:
+            self.lost = now - reply.last_contact / SECOND  # As when a client without servers repeats its last reply.
         self.changes.advance()
+
+    def seconds_lost(self, now: float) -> float:
+        return 0.0 if self.lost is None else now - self.lost
 
     def invalidate(self) -> None:
         followed = self.followed  # Cached responses may refer to it for long.
@@ -193,7 +198,7 @@ class Cache:
             if entry is not None:
                 age = self._clock() - entry.heard
                 if all(bound is None or age < bound for bound in (limit, self._acl_ttl)):
-                    return CacheResult(entry.reply, True, age)
+                    return CacheResult(entry.reply, True, max(age, entry.seconds_lost(self._clock())))
             try:
                 reply = await self._caller.call(method, bare_args)
                 _FETCH_SUCCESS.add()
@@ -211,7 +216,7 @@ class Cache:
             if entry is None:
                 entry = self._add(key)
             entry.update(reply, self._clock())
-            return CacheResult(reply, False, 0.0)
+            return CacheResult(reply, entry.lost is not None, entry.seconds_lost(self._clock()))
 
     async def fresh(self, method: str, args: Query, default_wait: float, max_wait: float) -> CacheResult:
         """Return a reply that is kept fresh in the background. With `min_query_index`, wait for a newer one.
@@ -242,7 +247,7 @@ class Cache:
                 reply = await self._caller.call(method, waiting)
                 return CacheResult(reply if index_of(reply) >= entry.index else entry.reply, False, 0.0)
             entry.used = self._clock()
-        age = self._clock() - entry.lost if entry.lost is not None else 0.0
+        age = entry.seconds_lost(self._clock())
         return CacheResult(entry.reply, hit, age, entry.followed if entry.followed.is_valid else None)
 
     # For frequent reads: see `rpc.replies.ReplyCache`

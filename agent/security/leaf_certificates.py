@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.security.server_clock import POLL_INTERVAL, ServerClock
+from agent.security.server_clock import BACKDATING, POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity, token_account_uri
 from model.codec.wire import Wire
@@ -262,6 +262,10 @@ class LeafCertificates:
             metrics.set_gauge("leaf_certs.cert_expiry", float(round(expiry[key] - self._clock())), **labels)
             if key in self._failures:
                 metrics.set_gauge("leaf_certs.cert_renewal_failure", 1.0, reason=self._failures[key], **labels)
+
+    def age_of(self, certificate: IssuedCert) -> float:
+        """Return the approximate seconds since a certificate was issued."""
+        return max(0.0, self._clock() - certificate.valid_after.unix - BACKDATING)
 
     def find_cached(self, service: str, namespace: Stored = "", account: str = "") -> IssuedCert | None:
         """Return the cached certificate, whether or not it is still valid."""

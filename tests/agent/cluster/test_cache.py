@@ -132,6 +132,18 @@ async def test_lost_contact_shows_as_age(cache: Cache, servers: Servers) -> None
     assert answer.hit and answer.age == 7
 
 
+async def test_a_repeated_reply_keeps_its_age() -> None:
+    async def call(method: str, args: Query) -> Reply:
+        return Reply(index=5, known_leader=False, last_contact=40 * 10**9)
+
+    cache = Cache(SimpleNamespace(call=call), float)
+    for _ in range(2):
+        plain = await cache.plain("P", Query(), CacheControl())
+        assert (plain.hit, plain.age) == (True, 40)
+        assert (await cache.fresh("Q", Query(), 300, 600)).age == 40
+    cache.close()
+
+
 async def test_errors_are_not_cached(cache: Cache, servers: Servers) -> None:
     servers.down = True
     with pytest.raises(RpcError):

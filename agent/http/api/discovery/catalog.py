@@ -10,10 +10,11 @@ from agent.http.merged_reads import PARTIAL
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.http.row_responses import BLOCKS, respond_with_rows
-from model.catalog_rows import is_passing
+from model.catalog_rows import is_passing, matches_tags
 from model.errors import PermissionDenied
 from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
+from model.kinds import ServiceKind
 from model.structs.catalog import (
     CheckServiceNode,
     GatewayService,
@@ -236,9 +237,22 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
     streaming = streaming and not (args.source.node or ingress or args.merge_central_config)
     streaming = streaming and request.agent.config.use_streaming_backend
     since = args.min_query_index if request.has(BLOCKS.name) else None
-    return ReadPlan(
-        "Health.ServiceNodes", args, lambda reply: _compose_instances(request, reply, streaming, since), cacheable=True
-    )
+
+    def respond(reply: IndexedCheckServiceNodes) -> ApiResponse:
+        if streaming and connect and args.service_tags:  # Servers ignore the tags of proxies; Consul's streams do not.
+            reply = msgspec.structs.replace(reply, nodes=_select_tagged(reply.nodes or [], args.service_tags))
+        return _compose_instances(request, reply, streaming, since)
+
+    return ReadPlan("Health.ServiceNodes", args, respond, cacheable=True)
+
+
+def _select_tagged(rows: list[CheckServiceNode], tags: list[str]) -> list[CheckServiceNode]:
+    """Return the proxies with some tags, and the terminating gateways, which lack those of their services."""
+    return [
+        row
+        for row in rows
+        if row.service and (row.service.kind == ServiceKind.TERMINATING_GATEWAY or matches_tags(row.service.tags, tags))
+    ]
 
 
 def _compose_instances(

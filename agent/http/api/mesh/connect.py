@@ -129,12 +129,15 @@ async def leaf(request: ApiRequest) -> ApiResponse:
     certificate = await agent.leafs.get(service, request.token, namespace=namespace, account=authz.account)
     hit = certificate is cached
     if index and certificate.modify_index <= index:
+        hit = False
         certificate = await agent.leafs.wait_for_change(
             service, certificate.modify_index, request.hold(), request.token, namespace=namespace, account=authz.account
         )
         # The permission may have been revoked meanwhile.
         (await request.authorizer()).within(namespace).require("service", "write", service)
     headers = {"X-Consul-Index": str(certificate.modify_index), "X-Cache": "HIT" if hit else "MISS"}
+    if hit:
+        headers["Age"] = str(int(agent.leafs.age_of(certificate)))
     return ApiResponse(encode_json(certificate, request.pretty), 200, JSON, headers)
 
 

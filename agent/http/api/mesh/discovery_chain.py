@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import msgspec
+
 from agent.http.descriptions import CACHED, READ, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
 from model.codec.wire import ReadableDuration
@@ -9,7 +11,7 @@ from model.go.json import JsonError, parse_json
 from model.go.weak_decode import WeakError, decode_weakly
 from model.namespaces import DEFAULT_PARTITION, queried
 from model.structs.catalog import MeshGatewayConfig
-from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest
+from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest, DiscoveryChainResponse
 
 OVERRIDES = {
     "OverrideProtocol": str,
@@ -49,9 +51,14 @@ async def read(request: ApiRequest) -> ApiResponse:
         **overrides,
         **request.query_options(),
     )
-    return await request.answer(
-        "DiscoveryChain.Get", args, lambda reply: request.json({"Chain": reply.chain}, reply), cached=True
-    )
+    return await request.answer("DiscoveryChain.Get", args, lambda reply: _compose_chain(request, reply), cached=True)
+
+
+def _compose_chain(request: ApiRequest, reply: DiscoveryChainResponse) -> ApiResponse:
+    chain = reply.chain
+    if chain is not None and chain.auto_virtual_ips and not chain.manual_virtual_ips:
+        chain = msgspec.structs.replace(chain, manual_virtual_ips=[])  # RPC omits the empty list.
+    return request.json({"Chain": chain}, reply)
 
 
 async def _parse_overrides(request: ApiRequest) -> dict[str, Any]:

@@ -1,0 +1,42 @@
+"""Reads that a client agent answers from its cache or its views."""
+
+import pytest
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server()
+
+
+@pytest.fixture(scope="module")
+def client(shared_lab, server):
+    return shared_lab.start_client(server)
+
+
+def register(agent, name, **fields):
+    service = {"Service": name, "Port": 1, **fields}
+    agent.put("catalog/register", {"Node": "other", "Address": "127.0.0.2", "Service": service})
+
+
+@pytest.mark.parametrize("mode", ["cached", "index=1", "index=1&passing"])
+def test_tags_select_proxies_and_keep_terminating_gateways(server, client, mode):
+    for tag in ("v1", "v2"):
+        register(server, tag, Kind="connect-proxy", Proxy={"DestinationServiceName": "web"}, Tags=[tag])
+    register(server, "exit", Kind="terminating-gateway")
+    server.write_entry("terminating-gateway", "exit", Services=[{"Name": "web"}])
+    for agent in (server, client):
+        assert {row["Service"]["ID"] for row in agent.get(f"health/connect/web?tag=V1&{mode}")} == {"v1", "exit"}
+
+
+def test_a_chain_with_an_address_has_a_list_of_manual_ones(client):
+    register(client, "native", Connect={"Native": True})
+    assert client.get("discovery-chain/native?cached")["Chain"]["ManualVirtualIPs"] == []
+
+
+def test_a_leaf_certificate_has_an_age_unless_it_was_awaited(client):
+    path = "agent/connect/ca/leaf/web"
+    index = client.get(path)["ModifyIndex"]
+    headers = client.send("GET", f"{path}?index={index - 1}").headers
+    assert headers["X-Cache"] == "HIT" and headers["Age"].isdigit()
+    headers = client.send("GET", f"{path}?index={index}&wait=10ms").headers
+    assert (headers["X-Cache"], headers["Age"]) == ("MISS", None)
