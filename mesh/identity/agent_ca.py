@@ -5,8 +5,8 @@ create`, and agents trust it through `ca_file`.
 """
 
 import datetime
-import ipaddress
 from typing import Literal, NamedTuple
+from urllib.parse import quote
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -62,7 +62,7 @@ def create_authority(
     serial = x509.random_serial_number()
     name = _name(common_name or f"Consul Agent CA {serial}")
     identity = CaIdentity(naming.trust_domain_of(cluster_id, domain))
-    uris = [x509.UniformResourceIdentifier(identity.uri)] if cluster_id else []
+    uris = [x509.UniformResourceIdentifier(quote(identity.uri.lower(), ":/"))] if cluster_id else []
     begin, end = _validity(now, days)
     builder = (
         x509.CertificateBuilder()
@@ -97,12 +97,11 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
     """
     root, root_key = certificates.load_certificate(authority.certificate), certificates.load_key(authority.key)
     _check_authority(root, root_key, now)
-    dns = [role_name(spec), *spec.dns_names, "localhost"]
-    if spec.node:
-        dns.insert(0, f"{spec.node}.{role_name(spec)}")
+    node_names = [f"{spec.node}.{role_name(spec)}"] if spec.node else []
+    dns = [*spec.dns_names, *node_names, role_name(spec), "localhost"]
     addresses = list(spec.addresses) if spec.role == "cli" else [*spec.addresses, "127.0.0.1"]
     names: list[x509.GeneralName] = [_dns_name(name) for name in dict.fromkeys(dns)]
-    names += [x509.IPAddress(_address(address)) for address in dict.fromkeys(addresses)]
+    names += [certificates.address_name(address) for address in dict.fromkeys(addresses)]
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if spec.role != "cli":
         uses.insert(0, ExtendedKeyUsageOID.SERVER_AUTH)
@@ -123,7 +122,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
         .add_extension(x509.SubjectKeyIdentifier(certificates.key_identifier(key)), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier(certificates.subject_identifier(root), None, None), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .sign(root_key, hashes.SHA256())
+        .sign(root_key, certificates.signature_hash(root_key))
     )
     return CertificateAndKey(certificates.to_pem(certificate), certificates.key_pem(key))
 
@@ -187,13 +186,6 @@ def _dns_name(name: str) -> x509.DNSName:
         return x509.DNSName(name)
     except ValueError:
         raise certificates.CertificateError(f"{name!r} is not a DNS name") from None
-
-
-def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    try:
-        return ipaddress.ip_address(text)
-    except ValueError:
-        raise certificates.CertificateError(f"{text!r} is not an IP address") from None
 
 
 def _validity(now: float, days: int) -> tuple[datetime.datetime, datetime.datetime]:

@@ -7,7 +7,6 @@ gateways: callers outside the mesh reach them by the hosts in their configuratio
 peers use.
 """
 
-import ipaddress
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
@@ -16,6 +15,7 @@ from cryptography import x509
 
 from mesh import naming
 from mesh.entries.api_gateways import hosts_of
+from mesh.identity.certificates import Address, unmap_address
 from mesh.lookup import Lookup
 from mesh.naming import TOP_LEVEL_DOMAIN, AgentIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.kinds import EntryKind
@@ -23,7 +23,6 @@ from model.namespaces import ANY_NAMESPACE, Stored, resolve, stored
 from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry, TCPRouteConfigEntry
 from model.structs.config_entries import IngressGatewayConfigEntry
 
-Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
 MAX_NAME = 253
@@ -126,7 +125,7 @@ def allowed_names(
         if allowed:
             allowed_list.append(x509.DNSName(name))
     if isinstance(identity, AgentIdentity):
-        for address in dict.fromkeys(addresses):
+        for address in dict.fromkeys(map(unmap_address, addresses)):
             if str(address) in ("127.0.0.1", "::1") or not (
                 address.is_unspecified or belongs_to_other_node(str(address))
             ):

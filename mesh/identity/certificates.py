@@ -18,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from mesh.naming import CaIdentity, Identity, SpiffeError, parse_identity, primary_uri
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 MAX_PEM = 1 << 20
 MAX_REQUEST = 64 << 10
 RSA_BITS = range(2048, 8193)
@@ -117,7 +118,8 @@ def format_serial(serial: int) -> str:
     return serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big").hex(":")
 
 
-def _signature_hash(key: PrivateKey) -> hashes.SHA256 | hashes.SHA384 | hashes.SHA512:
+def signature_hash(key: PrivateKey) -> hashes.SHA256 | hashes.SHA384 | hashes.SHA512:
+    """Return the hash that matches a key's strength."""
     if isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.key_size > 256:
         return hashes.SHA384() if key.curve.key_size <= 384 else hashes.SHA512()
     return hashes.SHA256()
@@ -173,7 +175,7 @@ def create_root(
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(CaIdentity(trust_domain).uri)]), critical=False
         )
-        .sign(key, _signature_hash(key))
+        .sign(key, signature_hash(key))
     )
 
 
@@ -194,7 +196,7 @@ def cross_sign(
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
     authority = x509.AuthorityKeyIdentifier(subject_identifier(old_root), None, None)
-    return builder.add_extension(authority, critical=False).sign(old_key, _signature_hash(old_key))
+    return builder.add_extension(authority, critical=False).sign(old_key, signature_hash(old_key))
 
 
 def create_intermediate(
@@ -228,7 +230,7 @@ def create_intermediate(
         .add_extension(x509.SubjectKeyIdentifier(identifier), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier(subject_identifier(root), None, None), critical=False)
         .add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(authority.uri)]), critical=False)
-        .sign(root_key, _signature_hash(root_key))
+        .sign(root_key, signature_hash(root_key))
     )
 
 
@@ -301,18 +303,31 @@ def subject_identifier(certificate: x509.Certificate) -> bytes:
         return key_identifier(certificate)
 
 
+def unmap_address(address: Address) -> Address:
+    """Return an address as Go's clients compare it: `::ffff:10.0.0.1` is `10.0.0.1`."""
+    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def address_name(text: str) -> x509.IPAddress:
+    """Return an IP address as a name in a certificate. Raises CertificateError."""
+    try:
+        return x509.IPAddress(unmap_address(ipaddress.ip_address(text)))
+    except ValueError:
+        raise CertificateError(f"{text!r} is not an IP address") from None
+
+
 def create_request(
     key: PrivateKey, identity: Identity, dns_names: tuple[str, ...] = (), addresses: tuple[str, ...] = ()
 ) -> str:
     """Create a certificate request (PEM) for an identity, and for DNS names and IP addresses."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity.uri)]
     names.extend(x509.DNSName(name) for name in dns_names)
-    names.extend(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses)
+    names.extend(map(address_name, addresses))
     request = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(x509.Name([]))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .sign(key, _signature_hash(key))
+        .sign(key, signature_hash(key))
     )
     return request.public_bytes(serialization.Encoding.PEM).decode()
 
@@ -394,7 +409,7 @@ def sign_leaf(
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(identity.uri), *names]), critical=True
         )
-        .sign(root_key, _signature_hash(root_key))
+        .sign(root_key, signature_hash(root_key))
     )
     return IssuedCertificate(to_pem(certificate), format_serial(serial), float(after), float(before), identity)
 

@@ -162,3 +162,8 @@ def test_authorities_that_were_created_in_any_wrong_time_zone_are_valid() -> Non
     for certificate in (root, intermediate, certificates.cross_sign(root, root, key, 3, ahead, 3600)):
         assert certificate.not_valid_before_utc.timestamp() < now
     assert not is_renewal_due(certificates.create_intermediate(request, root, key, authority, 4, now, 3 * 3600), now)
+
+
+def test_the_address_of_another_node_is_left_out_in_its_ipv6_form_too() -> None:
+    identity, address = AgentIdentity("a.consul", "dc1", "web"), ipaddress.ip_address("::ffff:10.0.0.1")
+    assert allowed_names(identity, [], [address], "consul", lambda text: text == "10.0.0.1") == []

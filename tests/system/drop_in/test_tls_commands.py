@@ -26,12 +26,12 @@ def create_certificate(program, folder, *flags, extension=None, days=30):
 
 
 def test_additional_names_are_trimmed_and_may_be_empty(program, tmp_path):
-    values = "dnsname=", "dnsname= a.example ", "ipaddress=", "ipaddress= 10.0.0.1"
+    values = "dnsname=", "dnsname= a.example ", "ipaddress=", "ipaddress= ::ffff:10.0.0.1"
     assert create_certificate(program, tmp_path, *(f"-additional-{value}" for value in values)) == 0
     certificate = x509.load_pem_x509_certificate((tmp_path / "dc1-server-consul-0.pem").read_bytes())
     extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    names = {str(name.value) for name in extension.value}
-    assert names == {"a.example", "server.dc1.consul", "localhost", "10.0.0.1", "127.0.0.1"}
+    names = [str(name.value) for name in extension.value]
+    assert names == ["a.example", "server.dc1.consul", "localhost", "10.0.0.1", "127.0.0.1"]
 
 
 @pytest.mark.parametrize(
@@ -48,6 +48,12 @@ def test_additional_names_are_trimmed_and_may_be_empty(program, tmp_path):
 )
 def test_a_ca_signs_what_its_extensions_allow(program, tmp_path, extension, flag, code):
     assert create_certificate(program, tmp_path, flag, extension=extension) == code
+
+
+def test_the_cluster_id_is_in_lower_case(program, tmp_path):
+    subprocess.run([program, "tls", "ca", "create", "-cluster-id=AB"], cwd=tmp_path, timeout=120, check=True)
+    extensions = x509.load_pem_x509_certificate((tmp_path / "consul-agent-ca.pem").read_bytes()).extensions
+    assert extensions.get_extension_for_class(x509.SubjectAlternativeName).value[0].value == "spiffe://ab.consul"
 
 
 def test_an_expired_ca_signs_nothing(program, tmp_path):

@@ -22,7 +22,7 @@ def create_ca(flags: Flags) -> int:
     domain = flags["domain"].removesuffix(".")  # Only file names keep the dot.
     constraints: tuple[str, ...] = ()
     if flags["name-constraint"]:
-        constraints = tuple(dict.fromkeys((*_read_names(flags, "additional-name-constraint"), "localhost", domain)))
+        constraints = tuple(dict.fromkeys((*_read_names(flags, "additional-name-constraint"), domain, "localhost")))
     elif flags["additional-name-constraint"]:
         return fail("-additional-name-constraint has no effect without -name-constraint")
     certificate, key = Path(f"{flags['domain']}-agent-ca.pem"), Path(f"{flags['domain']}-agent-ca-key.pem")
@@ -51,8 +51,8 @@ def create_certificate(flags: Flags) -> int:
     if flags["node"] and role != "server":
         return fail("-node requires -server")
     datacenter, domain = flags["dc"], flags["domain"]
-    authority = Path(flags["ca"].replace("#DOMAIN#", domain))
-    authority_key = Path(flags["key"].replace("#DOMAIN#", domain))
+    authority = flags["ca"].replace("#DOMAIN#", domain)
+    authority_key = flags["key"].replace("#DOMAIN#", domain)
     try:
         signer = CertificateAndKey(_read_pem(authority), _read_pem(authority_key))
     except (OSError, ValueError) as error:
@@ -103,8 +103,8 @@ def _read_names(flags: Flags, flag: str) -> tuple[str, ...]:
     return tuple(filter(None, map(str.strip, flags[flag])))
 
 
-def _read_pem(path: Path) -> str:
-    with path.open("rb") as file:
+def _read_pem(path: str) -> str:
+    with open(path, "rb") as file:
         return file.read(MAX_FILE).decode("ascii", "ignore")  # Any text may surround the PEM blocks.
 
 
