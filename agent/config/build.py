@@ -5,6 +5,8 @@ import os
 import re
 import socket
 
+import msgspec
+
 from agent.config.addresses import (
     ANY,
     choose_by_family,
@@ -28,7 +30,7 @@ from agent.config.stanzas.limits import read_unix_sockets
 from agent.config.stanzas.metrics_proxy import read_metrics_proxy
 from agent.config.stanzas.segments import read_segments
 from agent.config.stanzas.tls import locate_server_certificate, read_auto_encrypt, read_tls_settings
-from agent.config.validation import check_config
+from agent.config.validation import check_config, find_port_conflicts
 from model.feature_gates import FEATURES
 from model.go.durations import SECOND
 from model.structs.catalog import Locality
@@ -162,6 +164,8 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         disable_http_unprintable_char_filter=read.flag("disable_http_unprintable_char_filter"),
         disable_kv_key_validation=read.flag("disable_kv_key_validation", True),
     )
+    if not server and not read.section("ports").has("grpc_tls"):
+        config = _yield_default_port(config)
     _validate(config)
     check_config(config)
     return config
@@ -242,6 +246,13 @@ def _read_ports(read: SettingsReader, dev: bool, server: bool, has_certificate: 
         if port > 65535:
             raise ConfigError(f"ports.{name}: invalid port {port}")
     return Ports(**ports)
+
+
+def _yield_default_port(config: Config) -> Config:
+    """Close a client's default port for gRPC with TLS if another protocol needs it: in Consul, it is free."""
+    if any("grpc_tls" in pair and "grpc" not in pair for pair in find_port_conflicts(config)):
+        return msgspec.structs.replace(config, ports=msgspec.structs.replace(config.ports, grpc_tls=-1))
+    return config
 
 
 def _read_autopilot(read: SettingsReader) -> AutopilotConfig:

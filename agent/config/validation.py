@@ -5,7 +5,7 @@
 
 import itertools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -47,7 +47,8 @@ def check_config(config: Config) -> None:
         if port < 0 or (port == 0 and not (config.dev and config.ports.server == 0)):
             cure = "other agents need it" if port else "0 picks a free port only with -dev and ports.server = 0"
             raise ConfigError(f"ports.{name} must be a valid port from 1 to 65535, not {port}: {cure}")
-    _check_port_conflicts(config)
+    for first, second in find_port_conflicts(config):
+        raise ConfigError(f"ports.{second}: port {getattr(config.ports, first)} is already used by ports.{first}")
     for number, raw in enumerate(config.services):
         check_service(f"services[{number}]", raw)
     for number, raw in enumerate(config.checks):
@@ -56,8 +57,8 @@ def check_config(config: Config) -> None:
         _check_entry(f"config_entries.bootstrap[{number}]", raw)
 
 
-def _check_port_conflicts(config: Config) -> None:
-    """Raise ConfigError if two listeners have the same port at the same address."""
+def find_port_conflicts(config: Config) -> Iterator[tuple[str, str]]:
+    """Iterate over the pairs of listeners that have the same port at the same address."""
     bind, gossip = config.bind_addr, config.gossip
     listeners = {
         "dns": config.dns_addrs,
@@ -75,7 +76,7 @@ def _check_port_conflicts(config: Config) -> None:
         port = getattr(config.ports, first)
         shares_address = first_host == second_host or first_host in ANY or second_host in ANY
         if first != second and shares_address and 0 < port == getattr(config.ports, second):
-            raise ConfigError(f"ports.{second}: port {port} is already used by ports.{first}")
+            yield first, second
 
 
 _MISMATCH = re.compile(r"json: cannot unmarshal (\w+).* into Go struct field \.?\w+\.(\S+) of type (\S+)")

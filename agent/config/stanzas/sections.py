@@ -208,7 +208,7 @@ def check_grpc_ports(read: SettingsReader, tls: TlsSettings, https: bool) -> Non
     was set.
     """
     ports, grpc_tls = read.section("ports"), read.section("tls").section("grpc")
-    expects_tls = grpc_tls.string("cert_file") or grpc_tls.string("key_file") or (tls.grpc.cert_file and https)
+    expects_tls = grpc_tls.string("cert_file") or (tls.grpc.cert_file and (https or grpc_tls.string("key_file")))
     if expects_tls and ports.number("grpc") > 0 and not ports.has("grpc_tls"):
         raise ConfigError(
             "ports.grpc no longer speaks TLS, and there is a certificate for gRPC: set ports.grpc_tls to the port that "

@@ -46,19 +46,24 @@ def read_tls_settings(values: Mapping[str, Any]) -> TlsSettings:
     hostname = SettingsReader(sections[section], f"tls.{section}.").flag("verify_server_hostname")
     if hostname:
         rpc["verify_outgoing"] = True
-    if _expects_auto_certificate(settings_reader) and not {**defaults, **sections["grpc"]}.get("cert_file"):
+    gets_certificate = _gets_certificate(settings_reader)
+    has_grpc_port = settings_reader.section("ports").number("grpc_tls") > 0
+    if gets_certificate and has_grpc_port and not _has_certificate({**defaults, **sections["grpc"]}):
         sections["grpc"].setdefault("use_auto_cert", True)
     interfaces = {
-        name: _read_interface(f"tls.{name}.", {**defaults, **sections[name]}, sections[name])
+        name: _read_interface(f"tls.{name}.", {**defaults, **sections[name]}, sections[name], gets_certificate)
         for name in ("grpc", "https", "internal_rpc")
     }
     return TlsSettings(**interfaces, verify_server_hostname=hostname, server_name=settings_reader.string("server_name"))
 
 
-def _expects_auto_certificate(read: SettingsReader) -> bool:
-    """Return whether the agent gets a certificate from the servers, and has a port for gRPC with TLS configured."""
-    gets_certificate = read.section("auto_encrypt").flag("tls") or read.section("auto_config").flag("enabled")
-    return gets_certificate and read.section("ports").number("grpc_tls") > 0
+def _gets_certificate(read: SettingsReader) -> bool:
+    """Return whether the agent gets a certificate from the servers."""
+    return read.section("auto_encrypt").flag("tls") or read.section("auto_config").flag("enabled")
+
+
+def _has_certificate(settings: Mapping[str, Any]) -> bool:
+    return bool(settings.get("cert_file") and settings.get("key_file"))
 
 
 def locate_server_certificate(tls: TlsSettings, server: bool, data_dir: str) -> TlsSettings:
@@ -103,7 +108,9 @@ def to_current_version_name(value: Any) -> Any:
     return next((new for new, old in VERSIONS.items() if value == old), value)
 
 
-def _read_interface(prefix: str, merged: Mapping[str, Any], section_settings: Mapping[str, Any]) -> TlsInterface:
+def _read_interface(
+    prefix: str, merged: Mapping[str, Any], section_settings: Mapping[str, Any], gets_certificate: bool
+) -> TlsInterface:
     def path(key: str) -> str:
         return prefix if key in section_settings else "tls.defaults."
 
@@ -132,7 +139,7 @@ def _read_interface(prefix: str, merged: Mapping[str, Any], section_settings: Ma
         raise ConfigError(f"{path('tls_ecdh_curves')}tls_ecdh_curves needs a tls_min_version of at least TLSv1_2")
     certificate, key = text("cert_file"), text("key_file")
     verify_incoming = SettingsReader(merged, path("verify_incoming")).flag("verify_incoming")
-    if verify_incoming and bool(certificate) != bool(key):
+    if verify_incoming and bool(certificate) != bool(key) and not gets_certificate:
         present, missing = ("cert_file", "key_file") if certificate else ("key_file", "cert_file")
         raise ConfigError(f"{path(present)}{present} needs {prefix}{missing} too: set both")
     if not (certificate and key):  # `tls.defaults` may have a key for the certificate of another interface.
