@@ -268,11 +268,11 @@ class Agent:
                 log.error("cannot apply the new settings of auto_config: %s", problem)
 
         if auto_config is not None:
-            store = StoredAutoConfig(config, self.data.path, auto_config, known_servers, apply_settings)
+            store = StoredAutoConfig(lambda: self.config, self.data.path, auto_config, known_servers, apply_settings)
             return AgentCertificate(config, store.get_certificate, self.tls_manager.update, store.store_certificate)
         return AgentCertificate(
             config,
-            lambda: request_first_certificate(config, dialer, lambda: tokens.agent, known_servers),
+            lambda: request_first_certificate(self.config, dialer, lambda: tokens.agent, known_servers),
             self.tls_manager.update,
         )
 
@@ -430,6 +430,7 @@ class Agent:
         )
         self.http.apply(limits, https)
         self.grpc.tls = grpc_context(config, self.tls_manager.credentials)
+        self.grpc.min_version = config.tls.grpc.min_version
 
     def apply_on_demand(self) -> None:
         """Follow the services of the files that start on demand. Nothing is imported for that until there is one."""
@@ -459,6 +460,7 @@ class Agent:
             certificate=issued.certificate,
             key=issued.key,
             roots=issued.roots + issued.server_roots,
+            min_version=files.min_version,
         )
         self.checks.tools = ProbeContext(self.checks.tools.limit, tls if config.enable_agent_tls_for_checks else None)
 

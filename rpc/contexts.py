@@ -5,8 +5,10 @@ by home-made CAs need not have every extension that RFC 5280 requires; and serve
 ciphers are supported. Python's defaults reject all three, more strictly with each version.
 """
 
+import base64
 import contextlib
 import functools
+import logging
 import os
 import re
 import ssl
@@ -14,6 +16,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from model.go.errors import file_text
+
+log = logging.getLogger("lictor.tls")
 
 MAX_FILE = 4 << 20
 VERSIONS = {
@@ -38,7 +42,7 @@ _SYSTEM_DIRECTORIES = ("/etc/ssl/certs", "/etc/pki/tls/certs")
 _SYSTEM_BUNDLES = ("ca-certificates.crt", "ca-bundle.crt", "ca-bundle.trust.crt")
 """Files in those directories that duplicate what OpenSSL finds by itself."""
 _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_CERTIFICATE = re.compile(r"^-----BEGIN (?:X509 )?CERTIFICATE-----[ \t\r]*\n(?:([^-]*)-----END )?", re.MULTILINE)
 
 
 class AuthorityError(ValueError):
@@ -121,13 +125,20 @@ def use_certificate(context: ssl.SSLContext, cert_file: str, key_file: str = "")
     context.load_cert_chain(cert_file, key_file or None, password=_refuse_password)
 
 
-def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> None:
-    """Make a context trust a file's certificates, or else those of every file in a directory. Raises AuthorityError."""
+def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> list[bytes]:
+    """Make a context trust a file's certificates, or else those of every file in a directory. Raises AuthorityError.
+
+    Returns them (DER); the context itself lists only those that are marked as CAs.
+    """
     if ca_file:
-        _add_authority_file(context, "ca_file", Path(ca_file))
-    elif ca_path:
-        for path in _list_files(ca_path):
-            _add_authority_file(context, "ca_path", path)
+        return _add_authority_file(context, "ca_file", Path(ca_file))
+    paths = _list_files(ca_path) if ca_path else []
+    return [certificate for path in paths for certificate in _add_authority_file(context, "ca_path", path)]
+
+
+def read_authorities(ca_file: str, ca_path: str) -> tuple[str, ...]:
+    """Return the certificates (PEM) that `add_authorities` trusts, without keys beside them. Raises AuthorityError."""
+    return tuple(map(ssl.DER_cert_to_PEM_cert, dict.fromkeys(add_authorities(client_context(), ca_file, ca_path))))
 
 
 def find_skipped_authorities(ca_path: str) -> list[Path]:
@@ -159,7 +170,8 @@ def _add_system_authorities(context: ssl.SSLContext) -> None:
         context.load_verify_locations(capath=directory)
         for path in _find_unhashed_files(directory):
             if configured or path.name not in _SYSTEM_BUNDLES:
-                _add_valid_certificates(context, path)
+                with contextlib.suppress(OSError), path.open("rb") as file:
+                    _add_valid_certificates(context, path, file.read(MAX_FILE))
 
 
 def _find_unhashed_files(directory: str) -> Iterator[Path]:
@@ -177,12 +189,17 @@ def _find_unhashed_files(directory: str) -> Iterator[Path]:
     return (Path(path) for key, path in files.items() if key not in hashed)
 
 
-def _add_valid_certificates(context: ssl.SSLContext, path: Path) -> None:
-    """Trust a file's certificates, skipping whatever else it holds. A file that cannot be read has none."""
-    with contextlib.suppress(OSError), path.open("rb") as file:
-        for certificate in _CERTIFICATE.findall(file.read(MAX_FILE).decode("ascii", "ignore")):
-            with contextlib.suppress(ssl.SSLError, ValueError):
-                context.load_verify_locations(cadata=certificate)
+def _add_valid_certificates(context: ssl.SSLContext, path: Path, text: bytes) -> list[bytes]:
+    """Trust the certificates in a file's text, skipping whatever else it holds; returns them (DER)."""
+    trusted = []
+    for encoded in _CERTIFICATE.findall(text.decode("ascii", "ignore")):
+        try:
+            certificate = base64.b64decode("".join(encoded.split()), validate=True)
+            context.load_verify_locations(cadata=certificate)
+            trusted.append(certificate)
+        except (ssl.SSLError, ValueError):
+            log.warning("skipping a damaged certificate: file=%s", path)
+    return trusted
 
 
 def _list_files(ca_path: str) -> list[Path]:
@@ -201,7 +218,7 @@ def _list_files(ca_path: str) -> list[Path]:
     return paths
 
 
-def _add_authority_file(context: ssl.SSLContext, key: str, path: Path) -> None:
+def _add_authority_file(context: ssl.SSLContext, key: str, path: Path) -> list[bytes]:
     try:
         with path.open("rb") as file:
             text = file.read(MAX_FILE + 1)
@@ -209,9 +226,7 @@ def _add_authority_file(context: ssl.SSLContext, key: str, path: Path) -> None:
         raise AuthorityError(key, file_text("open", str(path), error)) from None
     if len(text) > MAX_FILE:
         raise AuthorityError(key, f"{path} is larger than {MAX_FILE} bytes")
-    try:
-        context.load_verify_locations(cadata=text.decode("ascii", "ignore"))
-    except (ssl.SSLError, ValueError) as error:
-        raise AuthorityError(
-            key, f"{path} contains no PEM certificate: {getattr(error, 'reason', None) or error}"
-        ) from None
+    trusted = _add_valid_certificates(context, path, text)
+    if not trusted:
+        raise AuthorityError(key, f"{path} contains no PEM certificate")
+    return trusted

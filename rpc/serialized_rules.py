@@ -94,8 +94,8 @@ def _load_context(
     context.check_hostname = serialized.check_hostname
     context.verify_mode = ssl.VerifyMode(serialized.verify_mode)
     context.hostname_checks_common_name = False
-    if serialized.authorities:
-        context.load_verify_locations(cadata=b"".join(serialized.authorities))
+    if trusted := serialized.authorities + rules.authorities:  # A context lists only those that are marked as CAs.
+        context.load_verify_locations(cadata=b"".join(trusted))
     if rules.certificate_file:
         use_certificate(context, rules.certificate_file, rules.key_file)
     return context

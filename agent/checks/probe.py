@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from connect_proxy.identity import load_from_memory
 from model.go.durations import SECOND
 from model.structs.catalog import CheckType
-from rpc.contexts import AuthorityError, skip_verification, trusting_context, use_certificate
+from rpc.contexts import VERSIONS, AuthorityError, skip_verification, trusting_context, use_certificate
 
 Result = tuple[str, str]
 """A status and an output."""
@@ -34,6 +34,7 @@ class AgentTls:
     """From `auto_encrypt`, as PEM, like `key` and `roots`. It replaces `cert_file`."""
     key: str = field(default="", repr=False)
     roots: str = ""
+    min_version: str = "TLSv1_2"
 
 
 @dataclass
@@ -75,6 +76,9 @@ class ProbeContext:
             raise OSError(f"{error.key}: {error}") from None
         if agent_tls.roots:
             context.load_verify_locations(cadata=agent_tls.roots)
+        if VERSIONS[agent_tls.min_version] < context.minimum_version:
+            context.minimum_version = VERSIONS[agent_tls.min_version]
+            context.set_ciphers("DEFAULT:@SECLEVEL=0")  # Other levels allow no signatures for these versions.
         if skip_verify:
             skip_verification(context)
         if agent_tls.certificate:

@@ -11,6 +11,7 @@ from typing import Protocol
 from eventloop.reserved_ports import listen_at
 from http_client.keepalive import enable_keepalive
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
+from rpc.contexts import VERSIONS
 from rpc.grpc.server import GrpcServer, Method
 from rpc.tls import TlsProtocol
 
@@ -36,6 +37,8 @@ class GrpcPorts:
     def __init__(self, methods: Mapping[str, Method], peers: PeerPort | None = None) -> None:
         self._server = GrpcServer(methods)
         self.tls: ssl.SSLContext | None = None
+        self.min_version = "TLSv1_2"
+        """`tls_min_version`, which also applies to the certificate for peers."""
         self._peers = peers
         self._listeners: list[asyncio.Server] = []
         self._clients: Counter[str] = Counter()
@@ -72,7 +75,9 @@ class GrpcPorts:
         tls = self.tls or peer_tls
         if tls is None:
             return _RejectedConnection()
-        if self.tls is not None and peer_tls is not None:
+        if self.tls is None:
+            tls.minimum_version = max(VERSIONS[self.min_version], ssl.TLSVersion.TLSv1_2)
+        elif peer_tls is not None:
             tls.sni_callback = self._select_certificate
         return _CountedConnection(
             TlsProtocol(tls, self._server.make_protocol(), True, "", HANDSHAKE_TIMEOUT), self._clients

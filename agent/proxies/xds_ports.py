@@ -1,14 +1,12 @@
 """Describes the agent's gRPC ports to `connect envoy`, whose token usually may not read the agent's configuration."""
 
-import contextlib
 import importlib.util
-import ssl
 from typing import Any
 
 from agent.config.addresses import is_ip_address
 from agent.config.settings import Config
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
-from rpc.contexts import AuthorityError, add_authorities, client_context
+from rpc.contexts import AuthorityError, read_authorities
 
 DESCRIPTION = {"Ports": [{"Addresses": list[str], "Port": int, "TLS": bool, "Authorities": str}], "Problem": str}
 """The form of the result of `describe_ports`."""
@@ -33,7 +31,7 @@ def describe_ports(config: Config, mesh_roots: str) -> dict[str, Any]:
 
 def _read_authorities(ca_file: str, ca_path: str) -> str:
     """Return only the CA certificates in the files, which may also contain keys; none from a file that is unusable."""
-    context = client_context()
-    with contextlib.suppress(AuthorityError):
-        add_authorities(context, ca_file, ca_path)
-    return "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
+    try:
+        return "".join(read_authorities(ca_file, ca_path))
+    except AuthorityError:
+        return ""

@@ -28,6 +28,7 @@ from agent.security.auto_encrypt import (
     find_rpc_address,
     server_address,
 )
+from mesh import naming
 from model.codec.wire import WireError, pack, unpack
 from model.durable_files import write_atomically
 from model.go.errors import go_text
@@ -39,6 +40,7 @@ from model.structs.auto_config import (
 )
 from model.structs.connect import IndexedCARoots, IssuedCert
 from rpc.dial import Dialer
+from rpc.security import Security, TlsRules
 
 log = logging.getLogger("lictor.agent.auto_config")
 
@@ -98,7 +100,7 @@ class StoredAutoConfig:
 
     def __init__(
         self,
-        config: Config,
+        config: Callable[[], Config],
         data_dir: Path | None,
         result: AutoConfigResult,
         known_servers: KnownServers,
@@ -115,13 +117,13 @@ class StoredAutoConfig:
         """Return the agent's certificate, or request a new one if it has expired."""
         if not self._result.is_valid:
             previous = self._result
-            self._result = await request_auto_config(self._config, self._data_dir, previous, self._known_servers)
+            self._result = await request_auto_config(self._config(), self._data_dir, previous, self._known_servers)
             if self._result.agent_token != previous.agent_token:
                 await self._on_settings(self._result.settings)
         return self._result.initial_certificate
 
     async def store_certificate(self, first: InitialCertificate) -> None:
-        """Store a renewed certificate."""
+        """Store a renewed certificate, or changed roots."""
         reply = msgspec.structs.replace(self._result.reply, certificate=first.issued, ca_roots=first.roots)
         self._result = msgspec.structs.replace(self._result, key=first.key, response=_encode_reply(reply))
         await _store_result(self._data_dir, self._result)
@@ -173,7 +175,9 @@ async def request_auto_config(
             no_gossip=not config.gossip.is_enabled,
         )
 
-    reply = await call_until_reply(Dialer(), config, find_addresses, "AutoConfig.InitialConfiguration", make_args)
+    rules = TlsRules(server_name=naming.servers_name(config.datacenter, config.domain.rstrip(".")))
+    dialer = Dialer(security=Security(rules))
+    reply = await call_until_reply(dialer, config, find_addresses, "AutoConfig.InitialConfiguration", make_args)
     result = AutoConfigResult(config.node_name, config.datacenter, key, _encode_reply(reply))
     await _store_result(data_dir, result)
     return result

@@ -25,7 +25,9 @@ from agent.security.tls_contexts import (
     rpc_rules,
 )
 from eventloop.backoff import HALF_EITHER_WAY, Backoff
+from eventloop.resolver import resolve_host
 from eventloop.tasks import Tasks
+from gossip.addresses import split_target
 from mesh.identity import certificates
 from mesh.naming import AgentIdentity
 from model.codec.wire import Wire
@@ -96,6 +98,15 @@ def certificate_request(config: Config, domain: str) -> tuple[str, str]:
     return certificates.key_pem(key), request
 
 
+async def _list_alternatives(address: str) -> list[str]:
+    """Return the addresses of a name that has several: the first one that accepts connections may refuse the call."""
+    try:
+        results = await resolve_host(*split_target(address, 0))
+    except (OSError, ValueError):
+        return []
+    return [format_address(*target[:2]) for *_, target in results] if len(results) > 1 else []
+
+
 async def call_until_reply(
     dialer: Dialer,
     config: Config,
@@ -111,18 +122,22 @@ async def call_until_reply(
     """
     backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
     context = auto_tls_context(config)
+    addresses: list[str] = []
 
     async def try_server(address: str) -> Any:
         try:
             reply = await call_insecure(dialer, address, context, method, make_args(), CALL_TIMEOUT)
-        except (RpcError, OSError) as error:
+        except (RpcError, OSError, ConfigError) as error:
             log.warning("%s failed: server=%s error=%s", method, address, error)
+            addresses.extend(await _list_alternatives(address))
             return None
         log.info("received a certificate through auto_encrypt: server=%s", address)
         return reply
 
     while True:
         addresses = list(dict.fromkeys(await find_addresses()))
+        if not addresses:
+            log.warning("%s failed: the address of no server is known", method)
         pending: set[asyncio.Task[Any]] = set()
         async with Tasks() as attempts:
             while addresses or pending:
@@ -162,7 +177,8 @@ async def _ignore_renewal(renewed: InitialCertificate) -> None:
 class AgentCertificate:
     """The certificate of a client agent.
 
-    `first` obtains the initial certificate. `take` is called with every new certificate, `renewed` only with renewals.
+    `first` obtains the initial certificate. `take` is called with it and with every change of it or of the roots,
+    `renewed` only with the changes.
     """
 
     def __init__(
@@ -193,12 +209,19 @@ class AgentCertificate:
 
     def _install(self, issued: IssuedCert, key: str, roots: IndexedCARoots) -> None:
         self._issued, self._key, self._roots = issued, key, roots
+        self._publish(roots)
+
+    def _publish(self, roots: IndexedCARoots) -> None:
         mesh_roots = "".join(root.root_cert for root in roots.roots or ())
         self._on_credentials(
             AutoTlsCredentials(
-                issued.cert_pem, key, mesh_roots, "".join(self._manual_roots), self._verify_server_hostname
+                self._issued.cert_pem, self._key, mesh_roots, "".join(self._manual_roots), self._verify_server_hostname
             )
         )
+
+    async def _replace(self, issued: IssuedCert, key: str, roots: IndexedCARoots) -> None:
+        self._install(issued, key, roots)
+        await self._on_renewal(InitialCertificate(key, issued, roots, self._manual_roots, self._verify_server_hostname))
 
     async def renew_forever(self, caller: Caller) -> None:
         """Renew the certificate in time, and when the CA has a new signer. Stop trusting removed roots."""
@@ -212,17 +235,16 @@ class AgentCertificate:
         async def renew_if_due(roots: IndexedCARoots) -> None:
             if self._clock.seconds_until_renewal(self._issued) > 0 and find_signer(roots) == find_signer(self._roots):
                 if roots.roots != self._roots.roots:
-                    self._install(self._issued, self._key, roots)
+                    await self._replace(self._issued, self._key, roots)
                 return
+            if roots.roots and roots.roots != self._roots.roots:
+                self._publish(roots)  # They apply even if the servers refuse to sign.
             key, csr = certificate_request(self._config, roots.trust_domain)
             issued = await caller.call("ConnectCA.Sign", CASignRequest(csr=csr, datacenter=self._config.datacenter))
             assert isinstance(issued, IssuedCert)
             self._clock.compare(issued)
-            self._install(issued, key, roots)
+            await self._replace(issued, key, roots)
             log.info("renewed the agent's certificate")
-            await self._on_renewal(
-                InitialCertificate(key, issued, roots, self._manual_roots, self._verify_server_hostname)
-            )
 
         async def on_error(error: Exception) -> None:
             if not self._clock.is_valid(self._issued):

@@ -18,6 +18,7 @@ from rpc.contexts import (
     add_authorities,
     choose_groups,
     client_context,
+    read_authorities,
     server_context,
     skip_verification,
     use_certificate,
@@ -101,7 +102,8 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
     if settings.verify_incoming and config.server and accept is None:
         raise ConfigError(f"{prefix}verify_incoming: a server that requires TLS needs cert_file and key_file")
     outgoing = settings.verify_outgoing or credentials.certificate
-    configured_cas = _parse_certificates("".join(configured_roots(config)) if credentials.roots else "")
+    needs_cas = credentials.roots or (config.server and (settings.verify_incoming or outgoing))
+    configured_cas = frozenset(map(ssl.PEM_cert_to_DER_cert, configured_roots(config) if needs_cas else ()))
     start, expiry = _read_validity(settings.cert_file, credentials.certificate)
     return TlsRules(
         accept=accept,
@@ -213,15 +215,17 @@ def auto_tls_context(config: Config) -> ssl.SSLContext:
     log.warning("auto_encrypt.tls: without tls.internal_rpc.ca_file, anyone could pose as a server")
     context = client_context()
     skip_verification(context)
+    _restrict_protocols("tls.internal_rpc.", context, settings)
     return context
 
 
 def configured_roots(config: Config) -> tuple[str, ...]:
-    """Return the CAs of the configuration as PEM, for agents that have none yet."""
+    """Return the CAs of the configuration as PEM, for agents that have none yet. Raises ConfigError."""
     settings = config.tls.internal_rpc
-    context = client_context()
-    add_authorities(context, settings.ca_file, settings.ca_path)
-    return tuple(ssl.DER_cert_to_PEM_cert(certificate) for certificate in context.get_ca_certs(binary_form=True))
+    try:
+        return read_authorities(settings.ca_file, settings.ca_path)
+    except AuthorityError as error:
+        raise ConfigError(f"tls.internal_rpc.{error.key}: {error}") from None
 
 
 def _parse_certificates(pem: str) -> frozenset[bytes]:

@@ -48,7 +48,7 @@ async def test_a_renewed_certificate_is_saved_for_the_next_start(tmp_path: Path)
     )
     told = AutoConfigResult(config.node_name, config.datacenter, "key", base64.b64encode(pack(answer)).decode())
     kept, taken, servers = (
-        StoredAutoConfig(config, tmp_path, told, list, AsyncMock()),
+        StoredAutoConfig(lambda: config, tmp_path, told, list, AsyncMock()),
         list[AutoTlsCredentials](),
         Servers(),
     )
@@ -62,8 +62,8 @@ async def test_a_renewed_certificate_is_saved_for_the_next_start(tmp_path: Path)
     keeping.cancel()
 
     known = await obtain_auto_config(config, tmp_path)  # No server is reachable.
-    assert [one.certificate for one in taken] == ["first", "certificate"]
-    assert (known.initial_certificate.issued.cert_pem, known.key) == ("certificate", taken[1].key)
+    assert [one.certificate for one in taken] == ["first", "first", "certificate"], "new roots apply at once"
+    assert (known.initial_certificate.issued.cert_pem, known.key) == ("certificate", taken[-1].key)
     assert (known.settings, known.agent_token) == (told.settings, "secret")
     assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
 
@@ -99,5 +99,5 @@ async def test_after_an_expiry_all_servers_are_asked_and_the_new_token_applies(t
 
     monkeypatch.setattr(auto_config, "call_until_reply", call)
     on_settings = AsyncMock()
-    await StoredAutoConfig(config, tmp_path, expired, lambda: ["127.0.0.2:8300"], on_settings).get_certificate()
+    await StoredAutoConfig(lambda: config, tmp_path, expired, lambda: ["127.0.0.2:8300"], on_settings).get_certificate()
     assert on_settings.await_args.args[0]["acl"]["tokens"] == {"agent": "new"}

@@ -16,10 +16,12 @@ LOCAL_ONLY = Param("local-only", "Only this datacenter (GET only).", "truth")
 
 
 class KeyBody(Wire, frozen=True):
-    """The body of a change."""
+    """The body of a change. As in Consul, `token` and `local_only` have no effect."""
 
     key: str = ""
     relay_factor: Annotated[int, OMIT] = 0
+    token: Annotated[str, OMIT] = ""
+    local_only: Annotated[bool, OMIT] = False
 
 
 @route(
