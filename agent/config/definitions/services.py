@@ -296,6 +296,7 @@ def _create_sidecar(
         address=sidecar.address or definition.address,
         tags=sidecar.tags if sidecar.tags else definition.tags,
         meta=sidecar.meta or definition.meta or sidecar.meta,
+        weights=sidecar.weights and msgspec.structs.replace(sidecar.weights, passing=sidecar.weights.passing or 1),
         locality=sidecar.locality or definition.locality,
         proxy=proxy,
         connect=None,

@@ -43,6 +43,12 @@ def test_the_hash_of_a_proxy_covers_its_access_logs(agent, logs, expected):
     assert agent.get("agent/service/s")["ContentHash"] == expected
 
 
+def test_a_sidecar_needs_no_passing_weight(agent):
+    sidecar = {"Weights": {"Warning": 3}, "Check": {"TTL": "1h"}}
+    agent.put("agent/service/register", {"Name": "light", "Connect": {"SidecarService": sidecar}})
+    assert agent.get("agent/service/light-sidecar-proxy")["Weights"] == {"Passing": 1, "Warning": 3}
+
+
 def test_an_empty_list_does_not_erase_another_spelling(agent):
     check = {"Args": ["true"], "ScriptArgs": [], "Interval": "1h"}
     agent.put("agent/service/register", {"Name": "scripted", "Check": check})

@@ -89,7 +89,8 @@ async def service(request: ApiRequest) -> ApiResponse:
         remaining = deadline - loop.time()
         if digest != known_hash or remaining <= 0:
             break
-        await agent.local.wait_for_change(remaining)
+        if agent.local.services.get(service_id) is row:  # It may have changed meanwhile.
+            await agent.local.wait_for_change(remaining)
     return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest})
 
 
