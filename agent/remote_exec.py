@@ -13,13 +13,14 @@ import json
 import logging
 import os
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
-from eventloop.programs import run_program
+from eventloop.programs import Program, run_program
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.go.durations import SECOND
+from model.go.paths import clean_path
 from model.namespaces import unresolved
 from model.operating_system import find_shell
 from model.structs.kv import DirEntry, KeyRequest, KVSRequest
@@ -33,8 +34,8 @@ FLUSH_INTERVAL = 0.5
 HEARTBEAT_INTERVAL = 1.0
 MIN_HEARTBEAT_INTERVAL = 0.1
 """Seconds between heartbeats: at most, and at least if a caller waits only briefly."""
-CANNOT_START, KILLED = 255, -1
-"""The exit codes of commands that have none of their own."""
+NO_RESULT, KILLED = 255, -1
+"""The exit codes of a command that did not start or whose output was lost, and of one that a signal ended."""
 MAX_OUTPUT = 1 << 20
 MAX_JOBS = 16
 JOB_ATTEMPTS = 10
@@ -52,6 +53,10 @@ class JobAnnouncement(NamedTuple):
     session: str
     namespace: str = ""
 
+    def key(self, name: str) -> str:
+        """Return a key in the job's folder."""
+        return clean_path(f"/{self.prefix}/{self.session}/{name}").removeprefix("/")
+
 
 class Job(NamedTuple):
     """The command to run, or the text of a script."""
@@ -64,16 +69,16 @@ class Job(NamedTuple):
 def parse_announcement(payload: bytes) -> JobAnnouncement:
     """Parse the event's payload. Raises InvalidJob."""
     body = _parse_object(payload)
-    prefix, session = body.get("Prefix"), body.get("Session")
-    if not isinstance(prefix, str) or not isinstance(session, str) or not prefix or not session:
-        raise InvalidJob("an event without prefix and session")
-    return JobAnnouncement(prefix.strip("/"), session)
+    prefix, session = body.get("prefix") or "", body.get("session")
+    if not isinstance(prefix, str) or not isinstance(session, str) or not session:
+        raise InvalidJob("an event without a valid prefix and session")
+    return JobAnnouncement(prefix, session)
 
 
 def parse_job(value: bytes) -> Job:
     """Parse a job from the KV store. Raises InvalidJob."""
     body = _parse_object(value)
-    command, words, script = body.get("Command") or "", body.get("Args") or [], body.get("Script") or ""
+    command, words, script = body.get("command") or "", body.get("args") or [], body.get("script") or ""
     if not isinstance(command, str) or not isinstance(script, str):
         raise InvalidJob("command and script must be strings")
     if not isinstance(words, list) or not all(isinstance(word, str) for word in words):
@@ -81,7 +86,7 @@ def parse_job(value: bytes) -> Job:
     if any("\0" in word for word in (command, *words)):
         raise InvalidJob("a command cannot contain a null byte")
     heartbeat = HEARTBEAT_INTERVAL
-    if isinstance(wait := body.get("Wait"), int) and 0 < wait < 2 * HEARTBEAT_INTERVAL * SECOND:
+    if isinstance(wait := body.get("wait"), int) and 0 < wait < 2 * HEARTBEAT_INTERVAL * SECOND:
         heartbeat = max(wait / SECOND / 2, MIN_HEARTBEAT_INTERVAL)
     if script:
         try:
@@ -102,7 +107,7 @@ def _parse_object(raw: bytes) -> dict[str, Any]:
         raise InvalidJob("not JSON") from None
     if not isinstance(body, dict):
         raise InvalidJob("not a JSON object")
-    return body
+    return {name.lower(): value for name, value in body.items()}
 
 
 class RemoteExec:
@@ -126,7 +131,7 @@ class RemoteExec:
                     code = await self._run_job(announcement, job)
                 else:
                     log.warning("refused a remote command, too many are running: limit=%d", MAX_JOBS)
-                    code = CANNOT_START
+                    code = NO_RESULT
                 await self._write_result(announcement, "exit", str(code).encode())
         except (RpcError, OSError, ValueError) as error:
             log.warning("a remote command failed: error=%s", error)
@@ -135,7 +140,7 @@ class RemoteExec:
 
     async def _fetch_job(self, announcement: JobAnnouncement) -> Job:
         """Fetch the job, with retries: gossip may be faster than replication."""
-        key = f"{announcement.prefix}/{announcement.session}/job"
+        key = announcement.key("job")
         for attempt in range(JOB_ATTEMPTS):
             if attempt:
                 await asyncio.sleep(JOB_RETRY_INTERVAL)
@@ -147,7 +152,7 @@ class RemoteExec:
 
     async def _write_result(self, announcement: JobAnnouncement, name: str, value: bytes) -> bool:
         """Write a key with a result; returns False when the session is gone, and with it the caller."""
-        key = f"{announcement.prefix}/{announcement.session}/{self._node}/{name}"
+        key = announcement.key(f"{self._node}/{name}")
         named = unresolved(announcement.namespace)
         entry = DirEntry(key=key, value=value or None, session=announcement.session, namespace=named)
         args = KVSRequest(op="lock", dir_ent=entry, datacenter=self._datacenter)
@@ -157,7 +162,7 @@ class RemoteExec:
         try:
             return await self._write_result(announcement, name, value)
         except RpcError as error:
-            log.info("stopped a remote command, its caller is gone: reason=%s", error)
+            log.info("dropping the output of a remote command: reason=%s", error)
             return False
 
     async def _run_job(self, announcement: JobAnnouncement, job: Job) -> int:
@@ -165,31 +170,56 @@ class RemoteExec:
         log.info("running a remote command: session=%s", announcement.session)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                words = job.words
-                if job.script:
-                    file = stack.enter_context(tempfile.NamedTemporaryFile(prefix="lictor-exec-"))  # noqa: SIM115
-                    file.write(job.script)
-                    file.flush()
-                    words = [*_find_interpreter(job.script), file.name]
+                words = stack.enter_context(_store_script(job.script)) if job.script else job.words
                 # The command may be the one that restarts this agent.
                 program = await stack.enter_async_context(run_program(words, may_outlive=True))
             except (OSError, ValueError) as error:
                 log.warning("cannot start a remote command: error=%s", error)
-                return CANNOT_START
+                return NO_RESULT
             number, has_caller = 0, True
-            async for chunk in read_chunks(program.output, job.heartbeat):
+            async for chunk in _follow(program, job.heartbeat):
                 # The command keeps running without its caller: stopping it halfway may be worse than finishing.
                 has_caller = has_caller and await self._write_output(announcement, f"out/{number:05x}", chunk)
                 number += 1
             code = await program.wait()
+            if not has_caller:
+                return NO_RESULT
             return KILLED if code < 0 else code
+
+
+@contextlib.contextmanager
+def _store_script(script: bytes) -> Iterator[list[str]]:
+    """Keep a script in a temporary file for the block, and yield the command that runs it. Raises OSError."""
+    descriptor, path = tempfile.mkstemp(prefix="lictor-exec-")
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(script)
+            os.fchmod(descriptor, 0o700)
+        yield [*_find_interpreter(script), path]
+    finally:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
 
 
 def _find_interpreter(script: bytes) -> list[str]:
     """Return the program in a script's `#!` line, or the user's shell. Temporary files may not be executable."""
     line = script.partition(b"\n")[0]
+    if b"\0" in line:  # A compiled program.
+        return []
     words = os.fsdecode(line[2:]).strip().split(maxsplit=1) if line.startswith(b"#!") else []
     return words or [find_shell()]
+
+
+async def _follow(program: Program, heartbeat: float) -> AsyncIterator[bytes]:
+    """Yield a program's output, and then heartbeats until it exits, since it may have redirected its output."""
+    async for chunk in read_chunks(program.output, heartbeat):
+        yield chunk
+    while program.exit_code is None:
+        try:
+            async with asyncio.timeout(heartbeat):
+                await program.wait()
+        except TimeoutError:
+            yield b""
 
 
 async def read_chunks(source: asyncio.StreamReader, heartbeat: float) -> AsyncIterator[bytes]:

@@ -8,7 +8,6 @@ import asyncio
 import html
 import ipaddress
 import logging
-import posixpath
 import re
 import ssl
 import time
@@ -51,6 +50,7 @@ from eventloop.watchdog import WORK
 from http_client.api.protocol import REASON_HEADER
 from model.durable_files import StorageError
 from model.errors import ClusterUnavailable, RpcError
+from model.go.paths import clean_path
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
 from model.namespaces import NAMESPACES_IN_JSON
@@ -323,10 +323,7 @@ class HttpServer:
         if path in self._redirects:
             return path + "/"
         if "//" in path or "/./" in path or "/../" in path or path.endswith(("/.", "/..")):
-            cleaned = posixpath.normpath(path).replace("//", "/")
-            if path.endswith("/") and cleaned != "/":
-                cleaned += "/"
-            return cleaned
+            return clean_path(path)
         return None
 
     def _serve_page(self, request: Incoming, path: str, query: str) -> ApiResponse:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from agent.cli.commands.discovery.remote_exec import JobResults
 from agent.remote_exec import RemoteExec
 from model.errors import RpcError
 from model.structs.kv import DirEntry, IndexedDirEntries
@@ -99,3 +100,22 @@ async def test_a_job_beyond_the_limit_fails_visibly(monkeypatch) -> None:
     cluster = Cluster({"Command": "echo ran"})
     await RemoteExec(cluster.call, "n1", "dc1").handle(b'{"Prefix": "p", "Session": "s"}')
     assert cluster.kept == {"p/s/n1/ack": b"", "p/s/n1/exit": b"255"}
+
+
+async def test_a_command_whose_output_is_lost_has_failed() -> None:
+    cluster = Cluster({"Command": "echo lost"})
+
+    async def call(method: str, args: Any) -> Any:
+        if method == "KVS.Apply" and "/out/" in args.dir_ent.key:
+            raise RpcError("No cluster leader")
+        return await cluster.call(method, args)
+
+    await RemoteExec(call, "n1", "dc1").handle(b'{"Prefix": "p", "Session": "s"}')
+    assert cluster.kept["p/s/n1/exit"] == b"255"
+
+
+def test_a_character_may_span_two_chunks(capsys) -> None:
+    values = {"out/0": b"a\xc3", "out/1": b"\xa9\xc3", "exit": b"0"}
+    rows = [{"Key": f"n/{key}", "Value": base64.b64encode(value)} for key, value in values.items()]
+    JobResults("", verbose=False).process_rows(rows)
+    assert capsys.readouterr().out.startswith("    n: a\n    n: é\n    n: \ufffd\n")

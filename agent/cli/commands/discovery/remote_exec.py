@@ -4,12 +4,14 @@ See `agent.remote_exec` for the agents' side.
 """
 
 import base64
+import codecs
 import json
 import posixpath
 import re
 import sys
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -29,6 +31,7 @@ from model.namespaces import DEFAULT_NAMESPACE
 
 SESSION_TTL = 15
 NODE_FAILED_EXIT_CODE = 2
+_UTF8_DECODER = codecs.getincrementaldecoder("utf-8")
 _RESULT_KEY = re.compile(r"(?P<node>.+)/(?P<kind>ack|exit|out/[^/]+)", re.DOTALL)
 
 
@@ -39,6 +42,8 @@ class JobResults:
         self._prefix = prefix
         self._verbose = verbose
         self._seen: set[str] = set()
+        # A character may be divided between two chunks of a node's output.
+        self._decoders = defaultdict[str, codecs.IncrementalDecoder](lambda: _UTF8_DECODER("replace"))
         self.acknowledged: set[str] = set()
         self.codes: dict[str, int] = {}
 
@@ -62,14 +67,18 @@ class JobResults:
             if self._verbose:
                 print(f"==> {node}: acknowledged", flush=True)
         elif kind == "exit":
+            self._print_output(node, b"")
             text = value.decode("ascii", "replace")
             self.codes[node] = int(text) if text.lstrip("-").isdigit() else 1
             print(f"==> {node}: finished with exit code {self.codes[node]}", flush=True)
         elif value:
-            lines = value.decode("utf-8", "replace").split("\n")
-            print("\n".join(f"    {node}: {line}" for line in lines).rstrip(), flush=True)
+            self._print_output(node, value)
         elif self._verbose:
             print(f"==> {node}: heartbeat received", flush=True)
+
+    def _print_output(self, node: str, chunk: bytes) -> None:
+        if text := self._decoders[node].decode(chunk, final=not chunk):
+            print("\n".join(f"    {node}: {line}" for line in text.split("\n")).rstrip(), flush=True)
 
 
 def _sort_key(row: dict[str, Any]) -> tuple[bool, str]:
@@ -115,7 +124,7 @@ def _compose_job(flags: Flags) -> dict[str, Any] | str:
     job: dict[str, Any] = {"Command": "", "Args": None, "Script": None, "Wait": flags["wait"]}
     if flags.arguments == ["-"]:
         script = sys.stdin.buffer.read()
-        if not script.strip():
+        if not script:
             return "The script on standard input is empty"
         return {**job, "Script": base64.b64encode(script).decode()}
     if flags["shell"]:
