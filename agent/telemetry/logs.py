@@ -132,7 +132,7 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             body["stacktrace"] = self.formatException(record.exc_info)[-MAX_MESSAGE:]
-        return json.dumps(body)
+        return json.dumps(body, separators=(",", ":"), sort_keys=True)
 
 
 def configure_logging(level: str, as_json: bool = False, files: LogFile | None = None) -> None:
@@ -221,7 +221,8 @@ class LogSubscription(logging.Handler):
         batch = list(self._lines)
         self._lines.clear()
         if self._dropped:
-            batch.append(f"... {self._dropped} lines were dropped, because they were not read in time")
+            note = f"{self._dropped} lines were dropped, because they were not read in time"
+            batch.append(self.format(logging.LogRecord("lictor.agent", logging.WARNING, "", 0, note, None, None)))
             self._dropped = 0
         return batch
 

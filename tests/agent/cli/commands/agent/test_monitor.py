@@ -25,8 +25,8 @@ async def test_a_subscription_has_a_level_of_its_own() -> None:
 
 async def test_lines_for_a_slow_reader_are_dropped_and_counted() -> None:
     log = logging.getLogger("lictor.test")
-    with subscribe_logs("INFO", False) as subscription:
+    with subscribe_logs("INFO", True) as subscription:
         await asyncio.to_thread(lambda: [log.warning("line %d", number) for number in range(600)])
         await asyncio.sleep(0)
         lines = await subscription.read_lines(5)
-    assert len(lines) == 513 and lines[-1].startswith("... 88 lines were dropped")
+    assert len(lines) == 513 and lines[-1].startswith('{"@level":"warn","@message":"88 lines were dropped')
