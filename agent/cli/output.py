@@ -41,10 +41,9 @@ def format_go_json(document: object, indent: int | str) -> str:
     """Format JSON with Go's escapes, so that a stored output of Consul compares as equal."""
     import json
 
-    text = json.dumps(document, indent=indent, ensure_ascii=False)
-    for character in "<>&\u2028\u2029":
-        text = text.replace(character, f"\\u{ord(character):04x}")
-    return text
+    from model.go.text import escape_json
+
+    return escape_json(json.dumps(document, indent=indent, ensure_ascii=False))
 
 
 def fail(text: str) -> int:

@@ -144,7 +144,9 @@ async def _post_result(handler: HttpHandler, data: bytes, index: int) -> None:
         asyncio.timeout(handler.timeout),
         send(Request(handler.method, handler.url, headers, data), tls, MAX_REDIRECTS) as response,
     ):
-        body = await response.read_prefix(MAX_OUTPUT)
+        body = b""
+        async for chunk in response.iter_chunks():  # To its end, since a handler may stop when its client leaves.
+            body += chunk[: MAX_OUTPUT - len(body)]
         if not 200 <= response.status < 300:
             url, message = strip_credentials(handler.url).partition("?")[0], body.decode("utf-8", "replace").strip()
             raise ValueError(f"{url} answered {response.status}: {message}")

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from agent.config.definitions.watch_types import WatchQuery
 from eventloop.backoff import Backoff, quadratic
+from model.go.text import escape_json
 
 RETRY_INTERVAL = 5.0
 MAX_RETRY_INTERVAL = 180.0
@@ -44,7 +45,8 @@ class Watch:
 
     def on_response(self, status: int, body: bytes, index: int) -> Outcome:
         """Handle a response, whose `index` is 0 if it has none."""
-        if status != 200 and (status != 404 or self._query.blocks_on == "hash"):
+        is_missing_key = status == 404 and self._query.path.startswith("/v1/kv/")
+        if status != 200 and not is_missing_key:
             text = body.decode("utf-8", "replace").strip()
             return self.on_error(f"Unexpected response code: {status} ({text[:500]})")
         try:
@@ -72,4 +74,5 @@ class Watch:
             result = [event for event in result if event["ID"] not in seen]
             if not result:
                 return b""
-        return json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "replace") + b"\n"
+        text = json.dumps(result, separators=(",", ":"), ensure_ascii=False)
+        return escape_json(text).encode("utf-8", "replace") + b"\n"

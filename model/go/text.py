@@ -1,4 +1,4 @@
-"""Strings in the format of Go's fmt package, for errors that must match Consul's."""
+"""Strings in Go's formats, for errors and output that must match Consul's."""
 
 _ESCAPES = {
     "\a": "\\a",
@@ -29,3 +29,10 @@ def _escape(character: str) -> str:
     if 0xDC80 <= number <= 0xDCFF:  # A byte that was not valid UTF-8.
         return f"\\x{number - 0xDC00:02x}"
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"
+
+
+def escape_json(text: str) -> str:
+    """Return a JSON text with the escapes that Go adds for HTML."""
+    for character in "<>&\u2028\u2029":
+        text = text.replace(character, f"\\u{ord(character):04x}")
+    return text

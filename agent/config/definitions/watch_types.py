@@ -1,9 +1,11 @@
-"""The types of watches: the query of each, and the conversion of its results."""
+"""The types of watches: the parameters and the query of each."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple
 
+from agent.config.definitions import watch_results
 from model.go.booleans import BOOLEANS, TRUE
+from model.go.paths import clean_path
 
 
 class InvalidWatch(ValueError):
@@ -20,73 +22,17 @@ class WatchQuery(NamedTuple):
     """The index of events is a fingerprint of the newest one, so it goes up and down."""
 
 
-# Results, in the format of Consul's own clients.
-
-_CHECK_DEFINITION_DEFAULTS: dict[str, Any] = {
-    **dict.fromkeys(("Interval", "Timeout", "DeregisterCriticalServiceAfter"), "0s"),
-    "HTTP": "",
-    "Header": None,
-    "Method": "",
-    "Body": "",
-    "TLSServerName": "",
-    "TLSSkipVerify": False,
-    "TCP": "",
-    "TCPUseTLS": False,
-    "UDP": "",
-    "GRPC": "",
-    "OSService": "",
-    "GRPCUseTLS": False,
-}
-
-
-def _convert_check(row: dict[str, Any]) -> dict[str, Any]:
-    converted = {key: value for key, value in row.items() if key not in ("Interval", "Timeout")}
-    return {**converted, "Definition": {**_CHECK_DEFINITION_DEFAULTS, **(row.get("Definition") or {})}}
-
-
-def _convert_instance(row: dict[str, Any]) -> dict[str, Any]:
-    service = dict(row["Service"])
-    if not service.get("PeerName"):
-        service.pop("PeerName", None)
-    if service.get("Proxy"):
-        service["Proxy"] = {key: value for key, value in service["Proxy"].items() if key != "Mode" or value}
-    return {"Node": row["Node"], "Service": service, "Checks": [_convert_check(check) for check in row["Checks"]]}
-
-
 def _keep_unchanged(result: Any) -> Any:
     return result
 
-
-def _convert_pair(row: dict[str, Any]) -> dict[str, Any]:
-    order = ("Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value")  # Scripts cut fields by position.
-    return {**{name: row[name] for name in order if name in row}, "Session": "", **row}
-
-
-def _convert_first_pair(result: Any) -> Any:
-    return _convert_pair(result[0]) if result else None
-
-
-def _convert_pairs(result: Any) -> Any:
-    return [_convert_pair(row) for row in result] if result else None
-
-
-def _convert_checks(result: Any) -> Any:
-    return [_convert_check(row) for row in result or []]
-
-
-def _convert_instances(result: Any) -> Any:
-    return [_convert_instance(row) for row in result or []]
-
-
-# Queries
 
 WatchParameters = Mapping[str, Any]
 """The parameters of a watch (none of them empty)."""
 
 
-def _require_parameter(parameters: WatchParameters, name: str, description: str) -> str:
+def _require_parameter(parameters: WatchParameters, name: str) -> str:
     if name not in parameters:
-        raise InvalidWatch(f"Must specify a single {description} to watch")
+        raise InvalidWatch(f"Must specify a single {name} to watch")
     return str(parameters[name])
 
 
@@ -97,29 +43,33 @@ def _read_boolean(parameters: WatchParameters, name: str) -> bool:
     return text in TRUE
 
 
+def _key_path(parameters: WatchParameters, name: str) -> str:
+    return "/v1/kv" + clean_path(f"/{_require_parameter(parameters, name)}")
+
+
 def _key_query(parameters: WatchParameters) -> WatchQuery:
-    return WatchQuery(f"/v1/kv/{_require_parameter(parameters, 'key', 'key').lstrip('/')}", {}, _convert_first_pair)
+    return WatchQuery(_key_path(parameters, "key"), {}, watch_results.convert_first_pair)
 
 
 def _keyprefix_query(parameters: WatchParameters) -> WatchQuery:
-    return WatchQuery(
-        f"/v1/kv/{_require_parameter(parameters, 'prefix', 'prefix').lstrip('/')}", {"recurse": True}, _convert_pairs
-    )
+    return WatchQuery(_key_path(parameters, "prefix"), {"recurse": True}, watch_results.convert_pairs)
 
 
 def _services_query(parameters: WatchParameters) -> WatchQuery:
-    return WatchQuery("/v1/catalog/services", {}, _keep_unchanged)
+    return WatchQuery("/v1/catalog/services", {}, watch_results.sort_map)
 
 
 def _nodes_query(parameters: WatchParameters) -> WatchQuery:
-    return WatchQuery("/v1/catalog/nodes", {}, _keep_unchanged)
+    return WatchQuery("/v1/catalog/nodes", {}, watch_results.convert_nodes)
 
 
 def _service_query(parameters: WatchParameters) -> WatchQuery:
-    name = _require_parameter(parameters, "service", "service")
+    name = _require_parameter(parameters, "service")
     passing = _read_boolean(parameters, "passingonly")
     return WatchQuery(
-        f"/v1/health/service/{name}", {"tag": parameters.get("tag", []), "passing": passing}, _convert_instances
+        f"/v1/health/service/{name}",
+        {"tag": parameters.get("tag", []), "passing": passing},
+        watch_results.convert_instances,
     )
 
 
@@ -127,8 +77,8 @@ def _checks_query(parameters: WatchParameters) -> WatchQuery:
     if "service" in parameters and "state" in parameters:
         raise InvalidWatch("Cannot specify service and state")
     if "service" in parameters:
-        return WatchQuery(f"/v1/health/checks/{parameters['service']}", {}, _convert_checks)
-    return WatchQuery(f"/v1/health/state/{parameters.get('state', 'any')}", {}, _convert_checks)
+        return WatchQuery(f"/v1/health/checks/{parameters['service']}", {}, watch_results.convert_checks)
+    return WatchQuery(f"/v1/health/state/{parameters.get('state', 'any')}", {}, watch_results.convert_checks)
 
 
 def _events_query(parameters: WatchParameters) -> WatchQuery:
@@ -136,7 +86,7 @@ def _events_query(parameters: WatchParameters) -> WatchQuery:
 
 
 def _agent_service_query(parameters: WatchParameters) -> WatchQuery:
-    service_id = _require_parameter(parameters, "service_id", "service_id")
+    service_id = _require_parameter(parameters, "service_id")
     return WatchQuery(f"/v1/agent/service/{service_id}", {}, _keep_unchanged, "hash")
 
 

@@ -130,7 +130,7 @@ def _parse_script_handler(settings: dict[str, Any]) -> ScriptHandler:
 def _parse_http_handler(config: Any) -> HttpHandler:
     if not isinstance(config, dict):
         raise InvalidWatch("http_handler_config: expected a stanza with a path")
-    config = {key.lower(): to_scalar(value) for key, value in config.items()}
+    config = {key.lower(): to_scalar(value) for key, value in config.items() if value is not None}
     url = config.get("path")
     if not isinstance(url, str) or not url:
         raise InvalidWatch("Requires 'path' to be set in http_handler_config")
@@ -143,7 +143,7 @@ def _parse_http_handler(config: Any) -> HttpHandler:
     if not is_valid:
         raise InvalidWatch(f"http_handler_config.path: {strip_credentials(url)!r} is not an http or https URL")
     method = config.get("method") or "POST"
-    if not isinstance(method, str) or not method.isascii() or not method.isalpha():
+    if not isinstance(method, str) or not method.isascii() or not method.replace("-", "").isalpha():
         raise InvalidWatch(f"http_handler_config.method: {method!r} is not a method")
     timeout = config.get("timeout", "")
     try:
@@ -165,8 +165,10 @@ def _parse_headers(raw: Any) -> tuple[tuple[str, str], ...]:
         raise InvalidWatch(f"http_handler_config.header: expected a map, got {raw!r}")
     headers = []
     for name, values in raw.items():
+        if values is None:
+            continue
         for value in [values] if isinstance(values, str) else values if isinstance(values, list) else [None]:
-            if not isinstance(value, str) or any(ord(character) < 32 for character in f"{name}{value}"):
+            if not isinstance(value, str) or any(character < " " for character in name + value.replace("\t", " ")):
                 raise InvalidWatch(f"http_handler_config.header.{name}: expected a list of strings")
             headers.append((str(name), value))
     return tuple(headers)

@@ -1,5 +1,6 @@
 """`watch`: what each type requests, and handlers that run on every change and only then."""
 
+import asyncio
 import json
 import signal
 import socket
@@ -152,3 +153,20 @@ def test_arguments_after_the_flags_are_the_command(agent: Agent, tmp_path: Path)
 def test_a_handler_that_fails_ends_the_watch(agent: Agent, words: tuple[str, ...], reason: str) -> None:
     ended: subprocess.CompletedProcess[str] = agent.cli("watch", "-type=nodes", *words)
     assert ended.returncode == 1 and "Error executing handler" in ended.stderr and reason in ended.stderr
+
+
+def test_404_is_a_result_only_for_keys() -> None:
+    assert Watch(create_query("key", {"key": "a"})).on_response(404, b"", 1).data == b"null\n"
+    assert Watch(create_query("service", {"service": "a"})).on_response(404, b"", 0).error
+
+
+async def test_the_response_of_a_handler_is_read_to_its_end(caplog: pytest.LogCaptureFixture) -> None:
+    async def break_off(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"{}")
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9000\r\n\r\n" + b"x" * 8000)
+        writer.close()
+
+    async with await asyncio.start_server(break_off, "127.0.0.1") as server:
+        settings = {"path": f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"}
+        await run_handler(parse_watch({"type": "nodes", "http_handler_config": settings}), b"{}", 1)
+    assert "Failed to run watch handler" in caplog.text

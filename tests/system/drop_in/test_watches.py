@@ -3,10 +3,12 @@
 import base64
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -140,3 +142,53 @@ def test_an_interrupt_reaches_the_handler(lictor_only, agent, tmp_path):
         until(began.exists)
         command.send_signal(signal.SIGINT)
         agent.until(interrupted.exists, 20)
+
+
+def test_a_result_has_the_fields_and_escapes_of_the_go_client(agent, output):
+    node = {"Node": "shaped", "Address": "127.0.0.1", "NodeMeta": {"z": "<", "a": ""}, "Check": {"Name": "c"}}
+    agent.put("catalog/register", node | {"Service": {"Service": "portless", "Locality": {"Region": "r"}}})
+    agent.reload(watches=[{"type": "service", "service": "portless", "handler": f"cat >> {output}"}])
+    results(agent, output, 1)
+    for part in (
+        '"ID":"","Node":"shaped","Address":"127.0.0.1"',
+        r'"Meta":{"a":"","z":"\u003c"}',
+        '"Port":0,"Address":""',
+        '"Region":"r","Zone":""',
+        '"CheckID":"c","Name":"c","Status":"critical"',
+    ):
+        assert part in output.read_text()
+
+
+def test_a_watched_prefix_is_cleaned(agent, output):
+    for key in ("app/db/a", "app/dbx"):
+        agent.put(f"kv/{key}", b"1")
+    agent.reload(watches=[{"type": "keyprefix", "prefix": "./app//db/", "handler": f"cat >> {output}"}])
+    assert [pair["Key"] for pair in results(agent, output, 1)[0]] == ["app/db/a"]
+
+
+def test_an_http_handler_may_have_nulls_and_tabs(agent):
+    with serve() as web:
+        config = {"path": f"http://{web.address}/", "tls_skip_verify": None, "header": {"A": None, "B": ["x\ty"]}}
+        agent.reload(watches=[{"type": "nodes", "handler_type": "http", "http_handler_config": config}])
+        assert agent.until(lambda: web.requests)[0].headers["B"] == "x\ty"
+
+
+def start_job(agent, script):
+    """Announce a script as another client might, in lower case and without a prefix; returns the node's folder."""
+    session = agent.put("session/create")["ID"]
+    agent.put(f"kv/{session}/job", {"script": base64.b64encode(script).decode(), "wait": 200_000_000})
+    agent.put("event/fire/_rexec", {"prefix": "", "session": session})
+    return f"kv/{session}/{agent.settings['node_name']}"
+
+
+def test_a_remote_script_may_be_compiled_or_delete_itself(agent):
+    for script in (Path(shutil.which("true")).read_bytes(), b'test -x "$0" && rm "$0"'):
+        path = f"{start_job(agent, script)}/exit?raw"
+        assert agent.until(lambda path=path: agent.send("GET", path).text, 20) == "0"
+
+
+def test_a_remote_command_that_redirects_its_output_sends_heartbeats(agent, output):
+    script = f"exec >/dev/null 2>&1; for _ in $(seq 400); do test -e {output} && sleep 0.05; done"
+    folder = start_job(agent, script.encode())
+    agent.until(lambda: agent.get(f"{folder}/out/00002"), 20)
+    output.unlink()

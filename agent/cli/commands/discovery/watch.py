@@ -17,7 +17,7 @@ from agent.cli.child_process import (
 )
 from agent.cli.client import create_client
 from agent.cli.flags import Flags
-from agent.cli.output import fail
+from agent.cli.output import fail, format_go_json
 from agent.cli.process_tree import ProcessTree
 from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
 from agent.watches.watch import Outcome, Watch
@@ -43,7 +43,7 @@ def watch(flags: Flags) -> int:
         outcome = _poll(api, query.path, Watch(query))
         if outcome.error:
             return fail(f"Error querying Consul agent: {outcome.error}")
-        print(json.dumps(json.loads(outcome.data), indent=4, ensure_ascii=False))
+        print(format_go_json(json.loads(outcome.data), 4))
         return 0
     try:
         with handle_stop_signals():
