@@ -46,7 +46,7 @@ def test_ca_and_certificate_names_match_consuls(tmp_path: Path) -> None:
         "==> Using consul-agent-ca.pem and consul-agent-ca-key.pem\n"
         "==> Saved dc1-server-consul-0.pem\n==> Saved dc1-server-consul-0-key.pem\n"
     )
-    dns = ["s1.server.dc1.consul", "server.dc1.consul", "a.example", "localhost"]
+    dns = ["a.example", "s1.server.dc1.consul", "server.dc1.consul", "localhost"]
     assert names(tmp_path / "dc1-server-consul-0.pem") == (dns, ["127.0.0.1"])
     assert lictor(tmp_path, "tls", "cert", "create", "-server").returncode == 0
     assert (tmp_path / "dc1-server-consul-1.pem").exists()
