@@ -67,9 +67,9 @@ def _quote_part(part: str, safe: str = "/") -> str:
     return quote(part, safe=safe, errors="surrogateescape")
 
 
-def quote_name(name: str) -> str:
-    """Return a service's name as it appears in its identity."""
-    return _quote_part(name, "")
+def list_spellings(name: str) -> list[str]:
+    """Return the forms of a service's name in its identity. Certificates from Consul escape fewer characters."""
+    return sorted({_quote_part(name, ""), _quote_part(name, "$&+,:;=@")})
 
 
 class ServiceIdentity(NamedTuple):
@@ -272,7 +272,8 @@ def namespace_pattern(namespace: str) -> str:
 
 def name_pattern(service: str) -> str:
     """Return a regular expression for exactly this name in a SPIFFE ID."""
-    return re.escape(quote_name(service))
+    patterns = [re.escape(spelling) for spelling in list_spellings(service)]
+    return patterns[0] if len(patterns) == 1 else f"(?:{'|'.join(patterns)})"
 
 
 def service_pattern(trust_domain: str, names: str, namespaces: str = DEFAULT_NAMESPACE) -> str:
@@ -280,10 +281,15 @@ def service_pattern(trust_domain: str, names: str, namespaces: str = DEFAULT_NAM
     return f"spiffe://{re.escape(trust_domain)}/ns/{namespaces}/dc/{ANY_SEGMENT}/svc/{names}"
 
 
-def service_affixes(trust_domain: str, name: str | None, namespace: str | None) -> tuple[str, str]:
-    """Return what the SPIFFE IDs of some services begin and end with; None stands for any."""
-    place = "" if namespace is None else f"{quote_name(namespace)}/dc/"
-    return f"spiffe://{trust_domain}/ns/{place}", "" if name is None else f"/svc/{quote_name(name)}"
+def service_prefix(trust_domain: str, namespace: str | None) -> str:
+    """Return what the SPIFFE IDs of a namespace's services begin with; None stands for any."""
+    place = "" if namespace is None else f"{_quote_part(namespace, '')}/dc/"
+    return f"spiffe://{trust_domain}/ns/{place}"
+
+
+def service_suffixes(name: str) -> list[str]:
+    """Return what the SPIFFE ID of a service may end with."""
+    return [f"/svc/{spelling}" for spelling in list_spellings(name)]
 
 
 def namesake_pattern(service: str) -> str:

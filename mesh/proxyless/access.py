@@ -60,9 +60,15 @@ def _list_denials(authorization: Authorization) -> Iterator[tuple[str, Formula]]
 def _is_service(trust_domain: str, source: ServiceRef) -> Formula:
     """Without an expression, which Node's library never frees. An account's URI has neither of the two parts."""
     name, namespace = (None if part == WILDCARD else part for part in (source.name, spelled(source.namespace)))
-    prefix, suffix = naming.service_affixes(trust_domain, name, namespace)
-    parts = {"suffix": suffix, "prefix": prefix}
-    return all_of(Term({"authenticated": {"principal_name": {kind: text}}}) for kind, text in parts.items() if text)
+    in_namespace = _match_principal("prefix", naming.service_prefix(trust_domain, namespace))
+    if name is None:
+        return in_namespace
+    has_name = any_of(_match_principal("suffix", suffix) for suffix in naming.service_suffixes(name))
+    return all_of((has_name, in_namespace))
+
+
+def _match_principal(kind: str, text: str) -> Formula:
+    return Term({"authenticated": {"principal_name": {kind: text}}})
 
 
 def _adapt(formula: Formula) -> Formula:

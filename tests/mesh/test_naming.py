@@ -116,3 +116,10 @@ def test_no_other_module_formats_a_name():
     own = {place for place in found if place.startswith("mesh/naming.py:")}
     assert len(own) > 10
     assert found - own == set()
+
+
+@pytest.mark.parametrize("spelling", ["a:b%20c", "a%3Ab%20c"], ids=["consul", "lictor"])
+def test_rules_match_a_name_whichever_program_has_escaped_it(spelling):
+    uri = f"spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{spelling}"
+    assert re.fullmatch(naming.service_pattern(DOMAIN, naming.name_pattern("a:b c")), uri)
+    assert uri.endswith(tuple(naming.service_suffixes("a:b c")))

@@ -82,7 +82,8 @@ def _admitted_by_intentions(authorization: Authorization) -> tuple[str, ...]:
             is_allowed = {name: allows(peer, ServiceRef(name, stored(namespace))) for name in callers}
             is_limited = is_limited or not all(is_allowed.values())
             if is_allowed.pop(WILDCARD):
-                patterns = [exclude_names(naming.quote_name(name) for name in is_allowed if not is_allowed[name])]
+                denied = [name for name in is_allowed if not is_allowed[name]]
+                patterns = [exclude_names(spelling for name in denied for spelling in naming.list_spellings(name))]
             else:
                 patterns = [naming.name_pattern(name) for name in is_allowed if is_allowed[name]]
             expressions += (naming.service_pattern(domain, name, pattern) for name in patterns)
