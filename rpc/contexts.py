@@ -137,8 +137,13 @@ def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> list
 
 
 def read_authorities(ca_file: str, ca_path: str) -> tuple[str, ...]:
-    """Return the certificates (PEM) that `add_authorities` trusts, without keys beside them. Raises AuthorityError."""
-    return tuple(map(ssl.DER_cert_to_PEM_cert, dict.fromkeys(add_authorities(client_context(), ca_file, ca_path))))
+    """Return the CAs (PEM) that `add_authorities` trusts, without keys beside them. Raises AuthorityError.
+
+    Certificates that are not marked as CAs count only if there are no others: beside a CA, they may belong to clients.
+    """
+    context = client_context()
+    trusted = add_authorities(context, ca_file, ca_path)
+    return tuple(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True) or dict.fromkeys(trusted)))
 
 
 def find_skipped_authorities(ca_path: str) -> list[Path]:

@@ -74,7 +74,8 @@ Environment variables do not configure the agent.
 - A port of 0 or less is disabled, but see `ports.server`.
 - Deprecated key names are translated in each file before the files are merged, so the last file wins, whichever name \
 it uses.
-- A file may be up to 4 MiB (HCL: 1 MiB) and nested up to 32 levels. Binary files, and devices but `/dev/null`, are rejected.
+- A file may be up to 4 MiB (HCL: 1 MiB) and nested up to 32 levels. \
+Binary files, and devices other than `/dev/null`, are rejected.
 
 HCL means HCL 1: repeated blocks are a list, a single block is an object, numbers may be hexadecimal, and `<<EOF` and \
 `<<-EOF` begin multi-line strings.
