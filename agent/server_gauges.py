@@ -6,11 +6,11 @@ import time
 from collections import Counter
 
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, read_age
-from agent.follower_health import FollowerHealth
 from gossip.core import Status
 from model.kinds import EntryKind
 from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
+from server.autopilot.rules import failure_tolerance
 from server.certificate_authority.roots import find_issuer
 from server.server import Server
 from server.spiffe.rows import diagnose_bundle, list_trust_domains
@@ -20,7 +20,7 @@ MAX_NAMESPACE_LABELS = 200
 """The namespaces that get a series of their own in each gauge; every series costs time at each export."""
 
 
-def update_server_gauges(server: Server, follower_health: FollowerHealth, metrics: Metrics) -> None:
+def update_server_gauges(server: Server, metrics: Metrics) -> None:
     """Set the gauges of a server."""
     raft = server.raft
     is_leader = raft.is_leader
@@ -32,9 +32,10 @@ def update_server_gauges(server: Server, follower_health: FollowerHealth, metric
     metrics.set_gauge("raft.fsm.lastRestoreDuration", raft.last_restore_seconds * 1000.0)
     metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads + server.views.sources.subscriptions))
     metrics.set_gauge("members.attached", float(len(server.agent_streams)))
-    health = server.autopilot.health(server.config.node_id) if is_leader else follower_health
-    metrics.set_gauge("autopilot.healthy", float(health.healthy))
-    metrics.set_gauge("autopilot.failure_tolerance", float(health.failure_tolerance))
+    observations = server.autopilot.observations
+    is_known = is_leader or bool(observations)
+    metrics.set_gauge("autopilot.healthy", float(server.autopilot.all_healthy) if is_known else math.nan)
+    metrics.set_gauge("autopilot.failure_tolerance", failure_tolerance(observations) if is_known else math.nan)
     servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
     metrics.set_gauge("members.servers", float(servers), datacenter=server.datacenter)
     metrics.set_gauge("members.clients", float(server.count_clients()), datacenter=server.datacenter)

@@ -2,13 +2,13 @@
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from agent.bootstrap_entries import set_feature_gates, write_entries
 from agent.cluster.join import find_primary_gateways
 from agent.config.settings import Config, RaftLimits
 from agent.delegates import BUILD
 from agent.dns.grpc import dns_calls
-from agent.follower_health import FollowerHealth
 from agent.host.data_dir import DataDir
 from agent.security.access import server_acl_settings
 from agent.security.offers import auto_config_offer, join_offer, signing_offer
@@ -22,6 +22,7 @@ from rpc.security import Security
 from server.endpoints.acl.removals import REMOVED, wait_for_removal
 from server.endpoints.grpc.dataplane import fair_share
 from server.endpoints.grpc.public_calls import public_calls
+from server.leader.autopilot_loop import AutopilotLoop
 from server.query.context import Limits
 from server.server import Server
 from server.server_config import ServerConfig, SnapshotTiming
@@ -36,7 +37,6 @@ class ServerRole:
         self.server = _create_server(config, data, security, tokens)
         self._tokens = tokens
         self._tasks = tasks
-        self._follower_health = FollowerHealth(self.server)
 
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
@@ -50,7 +50,7 @@ class ServerRole:
 
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges of the server."""
-        update_server_gauges(self.server, self._follower_health, metrics)
+        update_server_gauges(self.server, metrics)
 
     def apply_limits(self, config: Config) -> None:
         """Apply the request limits, and the offers to new agents."""
@@ -68,7 +68,8 @@ class ServerRole:
 
     def start_tasks(self, config: Config) -> None:
         """Start polling the servers, finding the primary datacenter's gateways, and writing the bootstrap entries."""
-        self._tasks.keep("polling the health of the servers", self._follower_health.run)
+        observe = partial(AutopilotLoop(self.server).observe_as_follower, self.server.config.node_id)
+        self._tasks.keep("polling the health of the servers", observe)
         if (gateways := self.server.gateway_transport) is not None:
             self._tasks.run("finding gateways", find_primary_gateways(config.gossip, gateways.set_primary_gateways))
         if config.feature_gates:

@@ -9,7 +9,6 @@ from typing import Protocol
 
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.metrics import METRICS
 from model.structs.base import Empty
 from model.structs.operator import (
     DEFAULT_AUTOPILOT,
@@ -29,8 +28,6 @@ from server.autopilot.voters import Plan, plan_voters
 from server.raft.node_config import Server
 
 STATS_TIMEOUT = 1.5
-_LAST_CONTACT = METRICS.sample("raft.leader.lastContact")
-_NEVER = 3600 * 10**9
 SERF_STATUS = {"none": 0, "alive": 1, "leaving": 2, "left": 3, "failed": 4}
 
 
@@ -42,7 +39,7 @@ class Forwarder(Protocol):
 
 
 class Autopilot:
-    """The last observations of the servers; updated by `observe` while this server leads."""
+    """The last observations of the servers; updated by `observe`."""
 
     def __init__(self, initial: AutopilotConfig = DEFAULT_AUTOPILOT) -> None:
         self.initial = initial
@@ -52,7 +49,7 @@ class Autopilot:
         """Which servers should vote, according to the last observations."""
 
     def clear(self) -> None:
-        """Discard all observations: another server leads now."""
+        """Discard all observations: a new leader acts only on its own."""
         self._observations.clear()
         self.plan = Plan(frozenset())
 
@@ -66,24 +63,22 @@ class Autopilot:
         now: float,
         clock: float,
     ) -> None:
-        """Update the observations; `stats` lacks the servers that did not respond.
+        """Update the observations; `stats` lacks the servers that did not respond, which keep their last ones.
 
         `now` is in Unix seconds, `clock` in seconds of a monotonic clock.
         """
-        leader = stats.get(leader_id, AutopilotStats())
+        leader = stats.get(leader_id)
         previous, self._observations = self._observations, {}
         for server in servers:
-            if server.id != leader_id and server.id in stats and stats[server.id].last_contact < _NEVER:
-                _LAST_CONTACT.add(stats[server.id].last_contact / 1e6)
+            old = previous.get(server.id)
             member = members.get(server.id, Member("", "none", ""))
-            server_stats = stats.get(server.id, AutopilotStats())
-            healthy = server.id in stats and is_healthy(member, server_stats, leader, config)
+            server_stats = stats.get(server.id, old.stats if old is not None else AutopilotStats())
+            healthy = server.id in stats and leader is not None and is_healthy(member, server_stats, leader, config)
             healthy_since, stable_since, absent_since = (
                 now,
                 clock,
                 None if member.status in ("alive", "leaving") else clock,
             )
-            old = previous.get(server.id)
             if old is not None:
                 if old.healthy == healthy:
                     healthy_since, stable_since = old.since, old.stable_since
@@ -98,6 +93,11 @@ class Autopilot:
     def observations(self) -> list[Observation]:
         """The last observation of each server."""
         return list(self._observations.values())
+
+    @property
+    def all_healthy(self) -> bool:
+        """Whether the servers have been observed, and all were healthy."""
+        return bool(self._observations) and all(row.healthy for row in self._observations.values())
 
     def health(self, leader_id: str) -> AutopilotHealthReply:
         """Return the reply of Operator.ServerHealth."""
@@ -119,7 +119,7 @@ class Autopilot:
             for observation in self._observations.values()
         ]
         return AutopilotHealthReply(
-            healthy=bool(rows) and all(row.healthy for row in rows),
+            healthy=self.all_healthy,
             failure_tolerance=failure_tolerance(self._observations.values()),
             servers=rows,
         )
@@ -149,7 +149,7 @@ class Autopilot:
             for observation in self._observations.values()
         }
         return AutopilotState(
-            healthy=bool(servers) and all(observation.healthy for observation in self._observations.values()),
+            healthy=self.all_healthy,
             failure_tolerance=failure_tolerance(self._observations.values()),
             leader=leader_id,
             voters=[observation.server.id for observation in self._observations.values() if observation.server.voter],

@@ -1,4 +1,4 @@
-"""The leader's autopilot: it polls the servers every few seconds, and applies the rules' decisions.
+"""Autopilot's loop: every server polls the others every few seconds, and the leader applies the rules' decisions.
 
 It is a task of its own, because a dead server makes it wait, and sessions must not.
 """
@@ -7,9 +7,10 @@ import asyncio
 import logging
 
 from model.errors import RpcError
+from model.metrics import METRICS
 from model.structs.operator import AutopilotConfig
 from server.autopilot import health
-from server.autopilot.rules import Member, find_removable, find_replaced_disks, parse_stats
+from server.autopilot.rules import NEVER, Member, find_removable, find_replaced_disks, parse_stats
 from server.autopilot.voters import order_changes
 from server.endpoints.operator import status
 from server.query.context import Context, ServerMember
@@ -21,13 +22,16 @@ log = logging.getLogger("lictor.leader")
 INITIAL_DELAY = 0.5
 """Seconds after the election: by then the members and their nodes are known, and a new leader's urgent work is done."""
 PERIOD = 2.0
+FOLLOWER_PERIOD = 5.0
+"""Seconds between a follower's polls while all servers are healthy."""
 CHANGE_TIMEOUT = 10.0
 RELEASE_TAG = "lictor-version"
 """As `UpgradeVersionTag`, this selects the version that a server runs, without needing node metadata."""
+_LAST_CONTACT = METRICS.sample("raft.leader.lastContact")
 
 
 class AutopilotLoop:
-    """Runs autopilot during one leadership."""
+    """Runs autopilot during one leadership, or only its observations on a follower."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -50,18 +54,30 @@ class AutopilotLoop:
                 log.warning("autopilot failed, will retry: error=%s", error)
             await asyncio.sleep(PERIOD)
 
-    async def observe(self) -> None:
-        """Poll every server for its health."""
-        context = self._context
-        leader = context.raft.leader
-        if leader is None:
-            return
+    async def observe_as_follower(self, own_id: str) -> None:
+        """Observe whenever this server does not lead, for stale reads and gauges, until cancelled."""
+        while True:
+            await asyncio.sleep(FOLLOWER_PERIOD if self._context.autopilot.all_healthy else PERIOD)
+            if not self._context.raft.is_leader:
+                await self.observe(own_id)
+
+    async def observe(self, own_id: str = "") -> None:
+        """Poll every server for its health; a follower passes its own ID."""
+        context, raft = self._context, self._context.raft
+        is_leader, leader_id = raft.is_leader, raft.leader.id if raft.leader is not None else ""
         members = {row.id: self._describe(row) for row in context.server_members()}
-        replies = await health.collect_stats(context, context.raft.servers, leader.id, status.local_raft_stats(context))
+        replies = await health.collect_stats(
+            context, raft.servers, own_id or leader_id, status.local_raft_stats(context)
+        )
+        if raft.is_leader != is_leader:
+            return  # A leader must not act on what it saw as a follower.
         self._disks = {name: reply.disk for name, reply in replies.items()}
         stats = {name: parse_stats(reply) for name, reply in replies.items()}
+        for server_id, row in stats.items():
+            if is_leader and server_id != leader_id and row.last_contact < NEVER:
+                _LAST_CONTACT.add(row.last_contact / 1e6)
         now, clock = context.now_nanoseconds() / 1e9, asyncio.get_running_loop().time()
-        context.autopilot.observe(context.raft.servers, members, stats, leader.id, self._config, now, clock)
+        context.autopilot.observe(raft.servers, members, stats, leader_id, self._config, now, clock)
 
     def _describe(self, row: ServerMember) -> Member:
         node = self._context.fsm.store.catalog.node(row.name)

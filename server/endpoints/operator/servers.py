@@ -110,16 +110,16 @@ async def set_autopilot_configuration(context: Context, args: AutopilotSetConfig
     return bool(await propose(context, CommandType.AUTOPILOT, msgspec.structs.replace(args, token="")))
 
 
-@write("Operator.ServerHealth")
-async def server_health(context: Context, args: DCSpecificRequest) -> AutopilotHealthReply:
-    """Return the health of each server; only available on the leader."""
+@read("Operator.ServerHealth")
+def server_health(context: Context, args: DCSpecificRequest, watch: Watch | None) -> AutopilotHealthReply:
+    """Return the health of each server."""
     authorizer(context, args).require("operator", "read")
     return context.autopilot.health(_leader_id(context))
 
 
-@write("Operator.AutopilotState")
-async def autopilot_state(context: Context, args: DCSpecificRequest) -> AutopilotState:
-    """Return autopilot's state; only available on the leader."""
+@read("Operator.AutopilotState")
+def autopilot_state(context: Context, args: DCSpecificRequest, watch: Watch | None) -> AutopilotState:
+    """Return autopilot's state."""
     authorizer(context, args).require("operator", "read")
     catalog = context.fsm.store.catalog
 

@@ -1,5 +1,7 @@
 """Autopilot: server health and stability, failure tolerance, promotion and removal."""
 
+import asyncio
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -210,3 +212,11 @@ async def test_initial_settings_come_from_the_agent_configuration() -> None:
         await server.call("Operator.AutopilotGetConfiguration")
     await Housekeeping(server).set_markers()
     assert (await server.call("Operator.AutopilotGetConfiguration")).min_quorum == 5
+
+
+async def test_a_new_leader_discards_the_poll_that_it_began_as_a_follower() -> None:
+    server = FakeServer()
+    server.raft.is_leader = False
+    asyncio.get_running_loop().call_soon(setattr, server.raft, "is_leader", True)
+    await AutopilotLoop(server).observe()
+    assert not server.autopilot.observations

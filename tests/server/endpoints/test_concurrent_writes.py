@@ -159,7 +159,7 @@ ELSEWHERE = {
     "AutoEncrypt.Sign": "writes nothing but a serial number",
     "ConnectCA.SignIntermediate": "writes nothing but a serial number",
 }
-READING = ("ACL.ReplicationStatus", "Operator.ServerHealth", "Operator.AutopilotState", "Operator.TransferLeader")
+READING = ("ACL.ReplicationStatus", "Operator.TransferLeader")
 REMOVING = ("Delete", "Deregister", "Logout", "RaftRemovePeer")
 
 
