@@ -37,7 +37,7 @@ def test_a_bundle_is_complete_and_can_be_created_again(
     found = contents(tmp_path / "bundle.tar.gz")
     assert set(found) == {"index.json", "agent.json", "host.json", "members.json", "metrics.json", "consul.log"}
     assert json.loads(found["agent.json"])["Config"]["NodeName"] == "node1"
-    assert len([json.loads(line) for line in found["metrics.json"].splitlines()]) > 1
+    assert [json.loads(line) for line in found["metrics.json"].splitlines()]
     assert json.loads(found["index.json"])["Targets"] == ["agent", "host", "logs", "members", "metrics"]
     assert [one.name for one in tmp_path.iterdir()] == ["bundle.tar.gz"]
     one = ["debug", address, "-duration=200ms", "-interval=100ms", "-archive=false", "-capture=host", "-capture=pprof"]

@@ -9,7 +9,6 @@ import tarfile
 import tempfile
 import threading
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,19 +19,25 @@ from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.progress import erase_progress, show_progress
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
+from http_client.api.protocol import ApiError, status_error
 from model.go.durations import SECOND, format_duration
 from model.go.errors import go_text
 
 MIN_DURATION = 10 * SECOND
 MIN_INTERVAL = 5 * SECOND
+RETRY_SECONDS = 10.0
 STATIC_TARGETS = {
     "agent": "/v1/agent/self",
     "host": "/v1/agent/host",
     "members": "/v1/agent/members",
 }
 """The targets that are captured once, with their paths."""
-TARGETS = (*STATIC_TARGETS, "logs", "metrics")
+STREAMS = {
+    "logs": ("consul.log", "/v1/agent/monitor", {"loglevel": "TRACE"}),
+    "metrics": ("metrics.json", "/v1/agent/metrics/stream", {}),
+}
+"""The targets that are recorded throughout, with their files, paths and parameters."""
+TARGETS = (*STATIC_TARGETS, *STREAMS)
 ALIASES = {"cluster": "members"}
 """Alternative names of targets."""
 PROFILES = "pprof"
@@ -51,6 +56,8 @@ def debug(flags: Flags) -> int:
         print("Warning: -since saves no logs or metrics; see the agent's log file or the journal", file=sys.stderr)
         targets = [target for target in targets if target in STATIC_TARGETS]
     output = Path(flags["output"] or f"lictor-debug-{time.strftime('%Y-%m-%dT%H-%M-%SZ', time.gmtime())}")
+    if output.name in ("", ".."):
+        return fail(f"Output directory already exists: {output}")
     result = output.with_name(f"{output.name}.tar.gz") if flags["archive"] else output
     if not flags["archive"] and result.exists():
         return fail(f"Output directory already exists: {result}")
@@ -105,29 +112,23 @@ def _write_json(path: Path, value: Any) -> None:
     path.write_text(json.dumps(value, indent="\t", ensure_ascii=False) + "\n")
 
 
-def _capture_static(api: ApiClient, target: str, bundle: Path) -> None:
-    _write_json(bundle / f"{target}.json", api.get(STATIC_TARGETS[target]))
-
-
 def _capture(api: ApiClient, flags: Flags, targets: list[str], bundle: Path) -> None:
-    """Capture static targets once and the others repeatedly; ends early after a stop signal."""
-    for target in targets:
-        if target in STATIC_TARGETS:
-            _capture_target(target, partial(_capture_static, api, target, bundle))
-    dynamic_targets = [target for target in targets if target not in STATIC_TARGETS]
-    if not dynamic_targets:
+    """Capture static targets once, and record the others; ends early after a stop signal."""
+    for target in sorted(STATIC_TARGETS.keys() & targets):
+        try:
+            _write_json(bundle / f"{target}.json", api.get(STATIC_TARGETS[target]))
+        except ApiError as error:
+            _report_failure(target, error)
+    streams = STREAMS.keys() & targets
+    if not streams:
         return
-    deadline = time.monotonic() + flags["duration"] / SECOND
-    finished = threading.Event()
-    if "logs" in dynamic_targets:
-        log_api = create_client(flags, timeout=None)
-        threading.Thread(target=_follow_log, args=(log_api, bundle / "consul.log", finished), daemon=True).start()
+    seconds, finished = flags["duration"] / SECOND, threading.Event()
     try:
-        with handle_stop_signals(), show_progress(partial(_describe_countdown, deadline)):
-            while (remaining := deadline - time.monotonic()) > 0:
-                if "metrics" in dynamic_targets:
-                    _capture_target("metrics", lambda: _append_metrics(api, bundle / "metrics.json"))
-                time.sleep(min(remaining, flags["interval"] / SECOND))
+        with handle_stop_signals(), show_progress(partial(_describe_countdown, time.monotonic() + seconds)):
+            for target in streams:
+                args = create_client(flags, timeout=None), target, bundle, finished
+                threading.Thread(target=_record_stream, args=args, daemon=True).start()
+            time.sleep(seconds)
     except StopRequested:
         print("Interrupted, saving what was recorded", flush=True)
     finally:
@@ -139,34 +140,26 @@ def _describe_countdown(deadline: float) -> str:
     return f"Recording: {format_duration(remaining * SECOND)} left; Ctrl-C stops and saves"
 
 
-def _capture_target(target: str, capture: Callable[[], None]) -> None:
-    try:
-        capture()
-    except ApiError as error:
-        erase_progress()
-        print(f"Could not capture {target}: {error}", file=sys.stderr)
+def _report_failure(target: str, error: Exception) -> None:
+    erase_progress()
+    print(f"Could not capture {target}: {error}", file=sys.stderr)
 
 
-def _append_metrics(api: ApiClient, path: Path) -> None:
-    """Append the metrics as one line of JSON."""
-    line = json.dumps(api.get("/v1/agent/metrics"), ensure_ascii=False)
-    with path.open("a") as file:
-        file.write(line + "\n")
-
-
-def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
-    """Copy the agent's log into a file until `finished` is set; runs in a separate thread."""
-    try:
-        with path.open("wb", buffering=0) as file:
-            with api.open("GET", "/v1/agent/monitor", {"loglevel": "TRACE"}) as response:
-                while not finished.is_set() and response.status == 200 and (line := response.readline()):
-                    file.write(line)
-            if response.status != 200:
-                file.write(f"the agent responded with {response.status}\n".encode())
-    except (ApiError, OSError) as error:
-        if not finished.is_set():
-            erase_progress()
-            print(f"Stopped capturing logs: {error}", file=sys.stderr)
+def _record_stream(api: ApiClient, target: str, bundle: Path, finished: threading.Event) -> None:
+    """Copy a stream into its file until `finished` is set, also after a restart of the agent; runs in a thread."""
+    name, path, params = STREAMS[target]
+    while not finished.is_set():
+        try:
+            with api.open("GET", path, params) as response:
+                if response.status != 200:
+                    raise status_error(response.status, response.read())
+                with (bundle / name).open("ab", buffering=0) as file:
+                    while (line := response.readline()) and not finished.is_set():
+                        file.write(line)
+        except (ApiError, OSError) as error:
+            if not finished.is_set():
+                _report_failure(target, error)
+        finished.wait(RETRY_SECONDS)
 
 
 def _save_bundle(bundle: Path, result: Path, archive: bool) -> None:

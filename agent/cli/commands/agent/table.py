@@ -82,7 +82,7 @@ Prints a script that lets a shell complete lictor's commands, their flags, and n
                 names="|agent|host|members|logs|metrics|",
             ),
             Flag("duration", "How long to record, at least 10s.", "duration", 120_000_000_000),
-            Flag("interval", "Time between two samples of the metrics, at least 5s.", "duration", 30_000_000_000),
+            Flag("interval", "Has no effect: metrics are saved every ten seconds.", "duration", 30_000_000_000),
             Flag("output", "Name of the output, without .tar.gz.", names="file"),
             Flag("since", "For Consul's scripts: save the current state at once, without logs and metrics."),
         ),
@@ -90,7 +90,7 @@ Prints a script that lets a shell complete lictor's commands, their flags, and n
 Records the agent's configuration, host, members, metrics and log in one archive, which you can attach to a support
 request. It contains host names and addresses, but no secrets. If you stop it early, it saves what it has.
 
-    $ lictor debug -duration=1m -interval=15s
+    $ lictor debug -duration=1m
 """,
         "",
         (CLIENT,),
