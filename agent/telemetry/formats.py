@@ -193,7 +193,8 @@ def _format_statsd_line(name: str, labels: Labels, value: str, tags: tuple[str, 
     if tags is None:
         name = ".".join((name, *(part for _, part in labels)))
         return f"{_FOR_STATSD.sub('_', name)}:{value}"
-    all_tags = [*tags, *(f"{label}:{part}" for label, part in labels)]
+    all_tags = [tag for entry in tags for tag in entry.split(",")]
+    all_tags += (f"{label}:{part}" if part else label for label, part in labels)
     joined_tags = ",".join(_FOR_TAGS.sub("_", tag) for tag in all_tags)
     return f"{_FOR_STATSD.sub('_', name)}:{value}" + (f"|#{joined_tags}" if joined_tags else "")
 

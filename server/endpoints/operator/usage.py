@@ -25,23 +25,23 @@ def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> 
     authorizer(context, args).require("operator", "read")
     store = context.fsm.store
     catalog = store.catalog
-    names, services_index = catalog.service_names(watch)
+    _, services_index = catalog.service_names(watch)
     nodes, nodes_index = catalog.list_nodes(watch)
-    counts = _count(catalog, len(names))
+    counts = _count(catalog)
     if store.namespaces.enabled:
         _, services_index = catalog.within(ANY_NAMESPACE).all_instances(watch)
         charge(_NAMESPACE_COST * len(catalog.others))
         parts = (part for part in catalog.others.values() if part.instances)
-        counts = _add_up({spelled(""): counts, **{part.namespace: _count(part, part.service_count) for part in parts}})
+        counts = _add_up({spelled(""): counts, **{part.namespace: _count(part) for part in parts}})
     return Usage(
         usage={context.datacenter: msgspec.structs.replace(counts, nodes=len(nodes))},
         index=max(services_index, nodes_index),
     )
 
 
-def _count(catalog: CatalogTables, services: int) -> ServiceUsage:
+def _count(catalog: CatalogTables) -> ServiceUsage:
     return ServiceUsage(
-        services=services,
+        services=catalog.service_count,
         service_instances=len(catalog.instances),
         connect_service_instances=catalog.count_mesh_instances(),
         billable_service_instances=catalog.count_billable_instances(),

@@ -22,6 +22,7 @@ from agent.proxies.translator import Translator
 from agent.proxies.xds_server import DeltaXdsStream, XdsServer
 from eventloop import fairness
 from model.acl.authorizer import ALLOW_ALL
+from model.metrics import METRICS, Metrics
 from model.scoped_ids import ScopedID
 from rpc.grpc.status import CallError, Code
 from tests.mesh.snapshot.world import World
@@ -400,7 +401,13 @@ def test_server_with_more_streams_than_its_share_sheds_some_and_takes_no_more() 
     for call in calls:
         xds_server.add_remote(DeltaXdsStream(xds_server, call))  # type: ignore[arg-type]
     share[0] = 60.0
+    metrics, drained = Metrics(), METRICS.counter("xds.server.streamDrained")
+    metrics.on_roll(xds_server.update_gauges)
+    xds_server.streams.update(xds_server.remote_streams)
+    assert metrics.poll_gauges() == [("xds.server.streams", (("version", "v3"),), 100)]
+    drained.close()
     xds_server.shed()
+    assert drained.count == 4 and ("xds.server.idealStreamsMax", (), 60) in metrics.poll_gauges()
     assert [call.codes for call in calls].count([Code.RESOURCE_EXHAUSTED]) == 4
     with pytest.raises(CallError):
         xds_server.add_remote(DeltaXdsStream(xds_server, Finished()))  # type: ignore[arg-type]

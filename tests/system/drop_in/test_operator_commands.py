@@ -88,6 +88,28 @@ def test_usage_counts_other_datacenters(lab):
     assert "dc2 Billable" in run(first, "operator", "usage", "instances", "-all-datacenters")
 
 
+def test_usage_counts_the_spellings_of_a_service_once(server):
+    before = server.get("operator/usage")["Usage"]["dc1"]["Services"]
+    for number, name in enumerate(("cased", "CASED")):
+        server.put("catalog/register", {"Node": f"cased{number}", "Address": "127.0.0.2", "Service": {"Service": name}})
+    assert server.get("operator/usage")["Usage"]["dc1"]["Services"] == before + 1
+
+
+def test_null_is_the_default_of_an_autopilot_setting(server):
+    server.put("operator/autopilot/configuration", {"MaxTrailingLogs": None, "RedundancyZoneTag": 'a"b'})
+    lines = run(server, "operator", "autopilot", "get-config").splitlines()
+    assert {"MaxTrailingLogs = 250", r'RedundancyZoneTag = "a\"b"'} < set(lines)
+
+
+def test_debug_records_metrics_more_often_than_its_interval(server, tmp_path):
+    with server.running("debug", "-capture=metrics", "-duration=1h", "-interval=1h", f"-output={tmp_path}/state"):
+        server.until(lambda: any(file.read_text().count("Timestamp") > 1 for file in tmp_path.rglob("metrics.json")))
+
+
+def test_debug_refuses_the_current_directory(server):
+    assert "already exists" in server.cli("debug", "-capture=agent", "-output=.").stderr
+
+
 def test_exec_outwaits_a_silent_command(server):
     output = run(server, "exec", "-prefix=jobs/", "-verbose", "sleep 3; echo done")
     assert "node1: heartbeat received" in output and "node1: done" in output

@@ -46,8 +46,9 @@ def test_requests_are_timed(leader):
     leader.put("txn", [{"KV": {"Verb": "get", "Key": "a"}}])
     leader.call("POST", "query", {"Name": "q", "Service": {"Service": "web"}})
     leader.get("query/q/execute")
+    leader.until(lambda: leader.call("POST", "peering/token", {"PeerName": "other"}))
     assert read(leader, "consul_api_http_count", path="v1_kv_") == 1
-    for name in ("acl_token_upsert", "fsm_acl_policy", "txn_read", "prepared_query_execute"):
+    for name in ("acl_token_upsert", "fsm_acl_policy", "fsm_peering", "txn_read", "prepared_query_execute"):
         assert read(leader, f"consul_{name}_count"), name
 
 
@@ -97,6 +98,9 @@ def test_a_follower_reports_the_cluster(lab):
     follower.until(lambda: read(follower, "consul_autopilot_healthy") == 1)
     leader.stop(signal.SIGKILL)
     follower.until(lambda: read(follower, "consul_autopilot_healthy") == 0)
+    assert follower.send("GET", "operator/autopilot/health?stale").status == 429
+    assert len(follower.get("operator/autopilot/state?stale&index=1")["Servers"]) == 2
+    assert all(row["LastIndex"] for row in follower.get("operator/raft/configuration?stale")["Servers"])
 
 
 def receive_line(receiver, part):
@@ -107,10 +111,11 @@ def receive_line(receiver, part):
 
 def test_dogstatsd_gets_names_without_the_host(lab):
     with socket.socket(type=socket.SOCK_DGRAM) as statsd, socket.socket(type=socket.SOCK_DGRAM) as dogstatsd:
-        telemetry = {}
+        telemetry = {"dogstatsd_tags": ["a:1,b:2"]}
         for key, receiver in (("statsd_address", statsd), ("dogstatsd_addr", dogstatsd)):
             receiver.bind(("127.0.0.1", 0))
             telemetry[key] = f"127.0.0.1:{receiver.getsockname()[1]}"
         lab.start_server(telemetry=telemetry)
         assert receive_line(dogstatsd, ".runtime.sys_bytes:").startswith("consul.runtime.")
+        assert {"a:1", "b:2", "pre_release"} < set(receive_line(dogstatsd, ".version:").partition("#")[2].split(","))
         assert receive_line(statsd, ".version.1.").startswith(f"consul.{socket.gethostname()}.")

@@ -1,13 +1,13 @@
 """`operator raft …`, `operator autopilot …`."""
 
-import json
 from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.output import fail, print_json, print_table
+from agent.cli.output import fail, format_go_json, print_json, print_table
 from agent.cli.terminal import printable
 from model.go.durations import format_duration
+from model.go.text import go_quote
 
 _AUTOPILOT_FIELDS = {
     "cleanup-dead-servers": "CleanupDeadServers",
@@ -76,7 +76,7 @@ def get_autopilot(flags: Flags) -> int:
     for name in _AUTOPILOT_FIELDS.values():
         value = configuration[name]
         formatted = str(value).lower() if isinstance(value, bool) else value
-        print(f'{name} = "{value}"' if name.endswith("Tag") else f"{name} = {formatted}")
+        print(f"{name} = {go_quote(value)}" if name.endswith("Tag") else f"{name} = {formatted}")
     return 0
 
 
@@ -97,7 +97,7 @@ def set_autopilot(flags: Flags) -> int:
 def autopilot_state(flags: Flags) -> int:
     """Print the health of the servers."""
     state = create_client(flags).get("/v1/operator/autopilot/state")
-    print(json.dumps(state, indent=4) if flags["format"] == "json" else "\n".join(_format_state(state)) + "\n")
+    print(format_go_json(state, 4) if flags["format"] == "json" else "\n".join(_format_state(state)) + "\n")
     return 0
 
 
@@ -151,7 +151,8 @@ def _format_server(server: dict[str, Any]) -> list[str]:
         rows.append(("Read Replica", "true"))
     lines = [f"      {name + ':':<16} {value}" for name, value in rows]
     if server["Meta"]:
-        lines += ["      Meta", *(f'         "{key}": "{value}"' for key, value in sorted(server["Meta"].items()))]
+        lines.append("      Meta")
+        lines += (f"         {go_quote(key)}: {go_quote(value)}" for key, value in sorted(server["Meta"].items()))
     return lines
 
 
