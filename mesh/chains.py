@@ -15,6 +15,7 @@ import msgspec
 from mesh import naming
 from mesh.dialects import has_kubernetes_dialect
 from mesh.extensions.rules import CALL_EXTENSIONS
+from mesh.load_balancers import HASHING
 from mesh.localities import NEAR_FIRST
 from mesh.lookup import Lookup, referred_namespace
 from mesh.sameness import find_members
@@ -405,7 +406,8 @@ class _Compiler:
             split_port = self.other_port(split.port) if split.port else port
             next_key = self.node_after_split(service, split, (*ancestors, key), split_port)
             node = self.nodes[next_key]
-            balancer = balancer or node.load_balancer
+            if balancer is None and node.load_balancer is not None and node.load_balancer.policy in HASHING:
+                balancer = node.load_balancer  # A route computes one hash for all its splits.
             if node.type == "splitter":
                 splits += [_combine_splits(split, inner) for inner in node.splits or ()]
             else:
@@ -551,7 +553,7 @@ class _Compiler:
 
     def connect_timeout(self, configured: int) -> int:
         default = configured or _CONNECT_TIMEOUT
-        override = self.overrides.connect_timeout
+        override = max(self.overrides.connect_timeout, 0)
         if override and override != default:
             self.effective_overrides = self.effective_overrides._replace(connect_timeout=override)
         return override or default
@@ -603,7 +605,7 @@ class _Compiler:
             return None
         targets: list[str] = []
         for other in others:
-            resolved, other_entry = (other, None) if other.peer else self.follow_redirects(other)
+            resolved, other_entry = self.follow_redirects(other)
             if resolved.id == destination.id or resolved.id in targets:
                 continue
             targets.append(self.target(resolved, other_entry).id)

@@ -6,7 +6,7 @@ from model.errors import RpcError
 from model.structs import routing
 
 _BALANCING = frozenset(("", "random", "round_robin", "least_request", "ring_hash", "maglev"))
-_HASHING = frozenset(("ring_hash", "maglev"))
+HASHING = frozenset(("ring_hash", "maglev"))
 MAX_RING_SIZE = 8 << 20
 """Envoy's maximum hash ring size; it rejects a service whose bounds exceed this."""
 _HASH_FIELDS = frozenset(("header", "cookie", "query_parameter"))
@@ -39,7 +39,7 @@ def check_balancer(balancer: routing.LoadBalancer) -> None:
         raise RpcError("Bad LoadBalancer configuration. LeastRequestConfig has a negative ChoiceCount")
     if least_request is not None and (problem := count_problem({"ChoiceCount": least_request.choice_count})):
         raise RpcError(f"Bad LoadBalancer configuration. LeastRequestConfig, {problem}")
-    if balancer.hash_policies and policy not in _HASHING:
+    if balancer.hash_policies and policy not in HASHING:
         raise RpcError(f'Bad LoadBalancer configuration: HashPolicies specified for non-hash-based Policy: "{policy}"')
     for number, hash_policy in enumerate(balancer.hash_policies or ()):
         problem = _hash_policy_problem(hash_policy)

@@ -8,7 +8,7 @@ from agent.http.descriptions import CACHED, READ, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
 from model.codec.wire import ReadableDuration
 from model.go.json import JsonError, parse_json
-from model.go.weak_decode import WeakError, decode_weakly
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.namespaces import DEFAULT_PARTITION, queried
 from model.structs.catalog import MeshGatewayConfig
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest, DiscoveryChainResponse
@@ -63,11 +63,11 @@ def _compose_chain(request: ApiRequest, reply: DiscoveryChainResponse) -> ApiRes
 
 async def _parse_overrides(request: ApiRequest) -> dict[str, Any]:
     try:
-        raw = parse_json(await request.raw_body(SMALL_BODY))
+        raw = parse_json(await request.raw_body(SMALL_BODY)) or {}
         if not isinstance(raw, dict):
             raise WeakError("the body is not an object")
         overrides = {key: value for key, value in raw.items() if key.lower().replace("_", "") in _OVERRIDE_KEYS}
-        args = decode_weakly(DiscoveryChainRequest, overrides)
+        args = decode_ignoring_unknown(DiscoveryChainRequest, overrides)
     except (JsonError, WeakError) as error:
         raise HttpError(400, f"Request decoding failed: {error}") from None
     if args.override_mesh_gateway.mode not in ("", "none", "local", "remote"):
