@@ -19,8 +19,10 @@ from model.commands import CommandType
 from model.errors import PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
+from model.go.time import GoTime
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import DEFAULT_PARTITION
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.peer_stream import decode, encode
@@ -49,7 +51,7 @@ from model.structs.peering import (
 )
 from rpc.contexts import trusting_context
 from rpc.grpc import client
-from rpc.grpc.status import CallError
+from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import find_callers
 from server.peering_port import EXCHANGE
 from server.query.authorizer import authorizer, scope
@@ -65,7 +67,7 @@ MAX_GATEWAY_ATTEMPTS = 12
 """Attempts while an address leads to a follower: a gateway may choose the leader the next time."""
 PAUSE = 0.5
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+_HOST = re.compile(r"\w([\w.-]{0,251}\w)?\.?", re.ASCII)
 
 
 def mesh_gateway_addresses(context: Context, wan: bool) -> list[str]:
@@ -111,13 +113,17 @@ def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) ->
         raise RpcError(f"meta tags failed validation: {problem}")
 
 
-def with_stream_status(context: Context, row: Peering) -> Peering:
-    """Return a peering with the status of its stream, without the peer's CA certificates."""
+def with_stream_status(context: Context, row: Peering, watch: Watch | None) -> Peering:
+    """Return a peering with the status of its stream; one that the peer dials has the roots that it has sent."""
     status = context.peer_streams.get(row.id)
     state = row.state
     if state == ACTIVE and status is None and context.raft.is_leader:
         state = FAILING
-    row = msgspec.structs.replace(row, state=state, peer_ca_pems=None if not row.peer_id else row.peer_ca_pems)
+    if watch is not None:
+        watch.track(topics.TRUST_BUNDLES)
+    bundle = context.fsm.store.peerings.bundles.get(row.name)
+    roots = bundle.root_pems if bundle is not None else None
+    row = msgspec.structs.replace(row, state=state, peer_ca_pems=row.peer_ca_pems if row.peer_id else roots)
     return row if status is None else msgspec.structs.replace(row, stream_status=status)
 
 
@@ -127,7 +133,7 @@ def list_peerings(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     require_peering(context)
     authorizer(context, args).require("peering", "read")
     rows, index = context.fsm.store.peerings.list_all(watch)
-    return IndexedPeerings(peerings=[with_stream_status(context, row) for row in rows], index=index)
+    return IndexedPeerings(peerings=[with_stream_status(context, row, watch) for row in rows], index=index)
 
 
 @read("Peering.Read")
@@ -136,9 +142,9 @@ def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> I
     require_peering(context)
     authorizer(context, args).require("peering", "read")
     peerings = context.fsm.store.peerings
-    row = peerings.find_by_name(args.name, watch)
+    row = peerings.find_by_name(args.name.lower(), watch)
     return IndexedPeerings(
-        peerings=[with_stream_status(context, row)] if row is not None else None, index=peerings.list_all()[1]
+        peerings=[with_stream_status(context, row, watch)] if row is not None else None, index=peerings.list_all()[1]
     )
 
 
@@ -185,7 +191,7 @@ async def generate_token(context: Context, args: PeeringTokenRequest) -> Peering
     )
     if row.peer_id:
         raise RpcError(f'this cluster has connected to "{row.name}" with a token of that cluster; delete it first')
-    if row.state == TERMINATED:
+    if row.state in (TERMINATED, DELETING):  # The store refuses the latter, whose token would be useless.
         row = msgspec.structs.replace(row, state=PENDING)
     old_secrets = store.peerings.secrets.get(row.id) or PeeringSecrets(peering_id=row.id)
     secrets = msgspec.structs.replace(old_secrets, establishment=context.uuid())
@@ -312,6 +318,8 @@ async def _exchange_secret(context: Context, token: PeeringToken) -> str:
                     return secret
                 problems.append(f'{SecretExchangeFailed.TEXT} through address "{address}": no secret came back')
             except (CallError, ValueError) as error:
+                if isinstance(error, CallError) and error.code == Code.PERMISSION_DENIED:
+                    raise WrongPeeringSecret().prefixed("a new peering token must be generated: ") from None
                 is_misrouted = is_misrouted or isinstance(error, client.WrongServer)
                 problems.append(f'{SecretExchangeFailed.TEXT} through address "{address}": {error}')
     noun = "error" if len(problems) == 1 else "errors"
@@ -347,9 +355,12 @@ async def delete(context: Context, args: PeeringDeleteRequest) -> None:
     require_peering(context)
     authorizer(context, args).require("peering", "write")
     store = context.fsm.store
-    row = store.peerings.find_by_name(args.name)
+    row = store.peerings.find_by_name(args.name.lower())
+    if row is not None and row.name != args.name:
+        raise RpcError(f'the name of this peering is "{row.name}", in lower case')
     if row is not None and not store.catalog.for_peer(row.name).nodes:
         await propose(context, CommandType.PEERING_DELETE, PeeringDelete(id=row.id))
     elif row is not None and row.state != DELETING:
-        marked = msgspec.structs.replace(row, state=DELETING)
+        now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
+        marked = msgspec.structs.replace(row, state=DELETING, deleted_at=now)
         await propose(context, CommandType.PEERING, PeeringWrite(peering=marked))

@@ -7,7 +7,7 @@ import msgspec
 from agent.http.descriptions import READ, ROWS, WRITE, Operation
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
-from model.errors import SecretExchangeFailed
+from model.errors import SecretExchangeFailed, WrongPeeringSecret
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.peering import (
     ImportedService,
@@ -22,7 +22,7 @@ from model.structs.peering import (
 )
 
 DECODING = "Body decoding failed: "
-UNREACHABLE = {503: "None of the peer's servers accepts the token."}
+UNREACHABLE = {503: "None of the peer's servers can be reached."}
 
 
 @route("GET", "/v1/peerings", Operation(query=READ, answer=list[Peering]))
@@ -58,6 +58,8 @@ async def establish(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, "PeeringToken is required in the payload when establishing a peering.")
     try:
         await request.call("Peering.Establish", _with_datacenter(body, request))
+    except WrongPeeringSecret as error:
+        raise HttpError(403, error.text) from None
     except SecretExchangeFailed as error:
         raise HttpError(503, error.text) from None
     return request.json({})

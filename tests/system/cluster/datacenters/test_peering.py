@@ -289,7 +289,7 @@ def test_peers_see_exported_services_only_while_peered(pair: tuple[Cluster, Clus
     west.until(lambda: west.state("east") == "ACTIVE")
 
     refused = west.request("POST", "/v1/peering/establish", {"PeerName": "again", "PeeringToken": token})
-    assert refused[0] == 503 and b"invalid peering establishment secret" in refused[1]
+    assert refused[0] == 403 and b"invalid peering establishment secret" in refused[1]
     west.request("DELETE", "/v1/peering/again")
     east.json("DELETE", "/v1/peering/west")
     west.until(lambda: west.state("east") == "TERMINATED" and not west.imported("east"))
