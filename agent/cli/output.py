@@ -37,13 +37,15 @@ def print_json(document: object) -> int:
     return 0
 
 
-def format_go_json(document: object, indent: int | str) -> str:
+def format_go_json(document: object, indent: int | str | None = None) -> str:
     """Format JSON with Go's escapes, so that a stored output of Consul compares as equal."""
     import json
 
     from model.go.text import escape_json
 
-    return escape_json(json.dumps(document, indent=indent, ensure_ascii=False))
+    return escape_json(
+        json.dumps(document, indent=indent, separators=(",", ":") if indent is None else None, ensure_ascii=False)
+    )
 
 
 def fail(text: str) -> int:

@@ -111,7 +111,7 @@ class JWTForwardingConfig(Wire, frozen=True):
     """The header that passes the payload of a verified token to the service."""
 
     header_name: Annotated[str, OMIT] = ""
-    pad_forward_payload_header: Annotated[bool, OMIT] = False
+    pad_forward_payload_header: bool = False
 
 
 class JWTCacheConfig(Wire, frozen=True):

@@ -213,7 +213,8 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     for service in services:
         if args.match.type == "source":
             intentions, changed = intentions_from(store, service, watch)
-            matches.append(_visible_from(intentions, service, authz))
+            local = (intention for intention in intentions if not intention.source_peer)
+            matches.append(_visible_from(local, service, authz))
         else:
             intentions, changed = intentions_to(store, service, watch)
             denials: list[Intention] = []
@@ -368,6 +369,8 @@ def _upsert(context: Context, intention: Intention) -> IntentionMutation:
 def _delete(context: Context, intention: Intention) -> IntentionMutation:
     if intention.id:
         return IntentionMutation(id=intention.id)
+    if not intention.destination_name:
+        raise PermissionDenied("the intention has neither an ID nor a destination")  # Consul's status.
     return IntentionMutation(
         destination=logic.destination_side(intention),
         source=logic.source_side(intention),

@@ -1,5 +1,6 @@
 """Reads files with configuration entries, and with documents that translate to entries."""
 
+import contextlib
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -8,7 +9,7 @@ from typing import Any, NamedTuple
 
 from agent.cli.errors import CommandError
 from model.go.errors import go_text
-from model.parsers.config_json import HclError, decode_text
+from model.parsers.config_json import HclError, decode_text, parse_json_text
 from model.parsers.hcl import parse_hcl
 from model.parsers.yaml_text import YamlError, parse_yaml
 
@@ -66,11 +67,19 @@ def read_documents(name: str) -> list[SourceDocument]:
     try:
         if not name.lower().endswith((".yaml", ".yml")) and not _YAML.match(text):
             documents = [SourceDocument(name, parse_hcl(text))]
+            _warn_of_repeated_keys(text, documents[0])
         else:
             documents = [SourceDocument(name, item.value, item.line_of) for item in parse_yaml(text)]
     except (HclError, YamlError) as error:
         raise CommandError(f"Failed to load {name}: {error}") from None
     return [item for document in documents for item in _flatten(document)]
+
+
+def _warn_of_repeated_keys(text: str, document: SourceDocument) -> None:
+    """Warn of JSON that means something else to Consul, which takes only the last value of a key."""
+    with contextlib.suppress(HclError):  # It is not JSON.
+        if parse_json_text(text) != document.value:
+            print(f"Warning: {document.file} repeats a key; all its values apply, not only the last", file=sys.stderr)
 
 
 def _flatten(document: SourceDocument) -> Iterator[SourceDocument]:

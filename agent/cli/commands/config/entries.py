@@ -7,9 +7,10 @@ from agent.cli.client import create_client
 from agent.cli.commands.config.documents import read_documents
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
-from agent.cli.output import fail, print_json
+from agent.cli.output import fail, format_go_json, print_json
 from agent.cli.terminal import printable
 from http_client.api.protocol import ApiError
+from model.go.booleans import TRUE
 from model.kinds import EntryKind
 
 _CAS_NEEDS_ENTRY = "Error: -cas requires a single entry, and does not support documents"
@@ -21,7 +22,10 @@ _SINGLETON_NAMES: dict[str, str] = {EntryKind.MESH: "mesh", EntryKind.PROXY_DEFA
 def _kind_and_name(body: dict[str, Any]) -> tuple[str, str]:
     fields = {key.lower(): value for key, value in body.items()}
     kind = str(fields.get("kind") or "")
-    return kind, str(fields.get("name") or _SINGLETON_NAMES.get(kind, ""))
+    name = fields.get("name")
+    if name in (None, ""):
+        return kind, _SINGLETON_NAMES.get(kind, "")
+    return kind, str(int(name) if isinstance(name, bool) else name)
 
 
 def write(flags: Flags) -> int:
@@ -45,7 +49,7 @@ def write(flags: Flags) -> int:
     fields = {key.lower().replace("_", ""): value for key, value in body.items()}
     if fields.get("mutualtlsmode") == "permissive":
         print("Warning: MutualTLSMode=permissive admits calls without TLS, whatever intentions say", file=sys.stderr)
-    if fields.get(_PERMISSIVE) is True:
+    if str(fields.get(_PERMISSIVE)) in TRUE:
         print("Warning: services may now accept calls without TLS (MutualTLSMode = permissive)", file=sys.stderr)
     return 0
 
@@ -67,7 +71,8 @@ def read(flags: Flags) -> int:
     for path in entry_body.get("Expose", {}).get("Paths") or ():
         path.setdefault("ParsedFromCheck", False)
     leading_fields = {key: entry_body[key] for key in ("Kind", "Name", "Partition", "Namespace") if key in entry_body}
-    return print_json(leading_fields | entry_body)
+    print(format_go_json(leading_fields | entry_body, 4))
+    return 0
 
 
 def list_entries(flags: Flags) -> int:

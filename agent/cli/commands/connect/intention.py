@@ -1,6 +1,5 @@
 """`intention`."""
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +8,7 @@ from agent.cli.commands.traffic.dry_run import fetch_unused, report_dry_run
 from agent.cli.commands.traffic.queries import print_notes
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
-from agent.cli.output import fail, format_columns, print_json, print_table
+from agent.cli.output import fail, format_columns, format_go_json, print_json, print_table
 from agent.cli.style import paint_status
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
@@ -31,7 +30,7 @@ def _parse_service(api: ApiClient, text: str) -> str:
     """Return a source or destination without the default partition. Raises CommandError, ApiError."""
     *outer, name = text.split("/")
     namespace = outer.pop() if outer else ""
-    if not name or outer not in ([], [DEFAULT_PARTITION]) or (not namespace and "/" in text):
+    if not name or outer not in ([], [""], [DEFAULT_PARTITION]):
         raise CommandError(
             f"Error: {text!r} is not a service: write SERVICE or NAMESPACE/SERVICE; partitions are not supported"
         )
@@ -116,18 +115,21 @@ def _format_action(intention: dict[str, Any], action: str) -> str:
 
 
 def _read_intention(name: str) -> dict[str, Any]:
+    from model.codec.wire import fields_of
     from model.go.json import match_fields, parse_json
     from model.parsers.config_json import decode_text
+    from model.structs.intentions import Intention
 
     try:
         body = parse_json(decode_text(Path(name).read_bytes()).encode())
     except (OSError, ValueError) as error:
         raise CommandError(f"Error parsing {name}: {go_text(error)}") from None
     if isinstance(body, dict):
-        sides = "SourceName", "SourceNS", "DestinationName", "DestinationNS"
-        body = match_fields(
-            body, *sides, *_REMOTE_SOURCE, "SourceType", "Action", "Description", "Permissions", "Audit"
-        )
+        known = [field.name for field in fields_of(Intention)]
+        body = match_fields(body, *known)
+        for key in sorted(body.keys() - known):
+            print_notes([f"Warning: {name}: the unknown field {go_quote(key)} is ignored"])
+            del body[key]
     if not isinstance(body, dict) or not all(
         isinstance(body.get(key), str) and body[key] for key in ("SourceName", "DestinationName")
     ):
@@ -165,6 +167,8 @@ def _write_intention(api: ApiClient, body: dict[str, Any], replace: bool) -> Non
             else:
                 entry = {key: body[key] for key in ("Action", "Description", "Permissions", "Audit") if body.get(key)}
                 api.call("PUT", "/v1/connect/intentions/exact", {"source": source, "destination": destination}, entry)
+                if body.get("Meta") and body["Meta"] != existing.get("Meta"):
+                    print_notes(["Warning: the metadata is ignored, as it belongs to the entry: use `config write`"])
             return
     action = f"{body['Action']}, audit mode" if body.get("Audit") else body["Action"]
     description = f"{_format_side(body, 'Source')} => {_format_side(body, 'Destination')} ({action})"
@@ -233,7 +237,9 @@ def _find_intention(api: ApiClient, arguments: list[str]) -> dict[str, Any]:
     if len(arguments) == 1:
         intention, wanted = api.find(f"/v1/connect/intentions/{arguments[0]}"), f"ID {go_quote(arguments[0])}"
     else:
-        intention = _fetch_exact(api, *_parse_pair(api, arguments))
+        peer, _, service = arguments[0].partition("/") if arguments[0].startswith("peer:") else ("", "", arguments[0])
+        source, destination = _parse_pair(api, [service, arguments[1]])
+        intention = _fetch_exact(api, _join(peer, source), destination)
         wanted = f"source {go_quote(arguments[0])} and destination {go_quote(arguments[1])}"
     if not isinstance(intention, dict):
         raise CommandError(f"Intention not found with {wanted}")
@@ -272,7 +278,7 @@ def get(flags: Flags) -> int:
         rows.append(("Created At:", _format_time(intention["CreatedAt"])))
     print("\n".join(format_columns([list(row) for row in rows])))
     if permissions := intention.get("Permissions"):
-        print("Permissions:\n" + json.dumps(permissions, indent=2))
+        print("Permissions:\n" + format_go_json(permissions, 2))
     return 0
 
 

@@ -11,7 +11,7 @@ from agent.cli.client import create_client
 from agent.cli.commands.acl.output import format_time
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
-from agent.cli.output import fail, print_table
+from agent.cli.output import fail, format_go_json, print_table
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -24,15 +24,11 @@ def _require_name(flags: Flags) -> str:
     return str(flags["name"])
 
 
-def _format_compact_json(value: Any) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
-
-
 def list_all(flags: Flags) -> int:
     """List the peers."""
     peers = sorted(create_client(flags).get("/v1/peerings") or [], key=lambda peer: str(peer["Name"]))
     if flags["format"] == "json":
-        print(_format_compact_json(peers))
+        print(format_go_json(peers))
     elif not peers:
         print("There are no peering connections.")
     else:
@@ -55,7 +51,7 @@ def read(flags: Flags) -> int:
     peer = create_client(flags).find(f"/v1/peering/{name}")
     if peer is None:
         return fail(f"No peering with name {name} found.")
-    print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
+    print(format_go_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
     return 0
 
 
@@ -94,6 +90,7 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
         "",
         f"Create Index: {peer['CreateIndex']}",
         f"Modify Index: {peer['ModifyIndex']}",
+        "",
     ]
     return lines
 
@@ -104,7 +101,7 @@ def exported_services(flags: Flags) -> int:
     status = create_client(flags).get(f"/v1/peering/{name}").get("StreamStatus") or {}
     services = status.get("ExportedServices") or []
     if flags["format"] == "json":
-        print(_format_compact_json(services))
+        print(format_go_json(services))
     else:
         print("\n".join(map(printable, services)) or f"There are no services exported to {name}.")
     return 0
@@ -125,7 +122,7 @@ def generate_token(flags: Flags) -> int:
     body = {"PeerName": name, "Meta": flags["meta"], "ServerExternalAddresses": addresses}
     api = create_client(flags)
     result = api.call("POST", "/v1/peering/token", body=body)
-    print(_format_compact_json(result) if flags["format"] == "json" else result["PeeringToken"], flush=True)
+    print(format_go_json(result) if flags["format"] == "json" else result["PeeringToken"], flush=True)
     if not addresses:
         _warn_of_loopback(api, result["PeeringToken"])
     return 0

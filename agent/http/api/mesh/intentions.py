@@ -11,6 +11,7 @@ from model.errors import (
     MalformedId,
     RpcError,
 )
+from model.go.json import JsonError, from_json, parse_json
 from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, partition_problem, queried
 from model.structs.intentions import (
     IndexedIntentionMatches,
@@ -77,8 +78,24 @@ def own_name(text: str, key: str) -> Side:
 
 
 async def _apply(request: ApiRequest, op: str, intention: Intention) -> Any:
-    args = IntentionRequest(op=op, intention=intention, datacenter=request.datacenter, namespace=request.namespace)
+    """Write to the primary datacenter, whatever `?dc=` says."""
+    args = IntentionRequest(op=op, intention=intention, namespace=request.namespace)
     return await request.call("Intention.Apply", args)
+
+
+async def _read_intention(request: ApiRequest, prefix: str = "Request decode failed: ", status: int = 400) -> Intention:
+    """Decode the body without the fields that servers compute, for which clients may send any text."""
+
+    def parse(raw: bytes) -> Intention:
+        body = parse_json(raw)
+        if isinstance(body, dict):
+            body = {key: value for key, value in body.items() if key.lower() not in ("createdat", "updatedat", "hash")}
+        return from_json(Intention, body)
+
+    try:
+        return await request.parse_body(parse)
+    except JsonError as error:
+        raise HttpError(status, f"{prefix}{error}") from None
 
 
 def _between(intention: Intention, source: Side, destination: Side) -> Intention:
@@ -118,7 +135,7 @@ async def list_intentions(request: ApiRequest) -> ApiResponse:
 )
 async def create(request: ApiRequest) -> Any:
     """Create an intention with an ID."""
-    intention = await request.body(Intention, prefix="Failed to decode request body: ", status=500)
+    intention = await _read_intention(request, prefix="Failed to decode request body: ", status=500)
     _check_namespaces(intention)
     _check_partitions(intention)
     try:
@@ -178,7 +195,7 @@ async def put_exact(request: ApiRequest) -> bool:
     source, destination = one_name(request, "source"), one_name(request, "destination")
     if source.peer:
         raise HttpError(500, f'source "{request.param("source")}" is invalid: cannot specify a peer here')
-    intention = await request.body(Intention)
+    intention = await _read_intention(request)
     if intention.source_peer:
         raise HttpError(500, "SourcePeer field is not supported on this endpoint. Use config entries instead")
     await _apply(request, "upsert", _between(intention, source, destination))
@@ -287,7 +304,7 @@ async def get_by_id(request: ApiRequest) -> ApiResponse:
 @route("PUT", "/v1/connect/intentions/", Operation("{id}", WRITE, Intention, {"ID": str}), prefix=True)
 async def update_by_id(request: ApiRequest) -> Any:
     """Change an intention by its ID."""
-    intention = await request.body(Intention)
+    intention = await _read_intention(request)
     _check_partitions(intention)
     return {"ID": await _apply(request, "update", msgspec.structs.replace(intention, id=request.rest))}
 
