@@ -19,6 +19,7 @@ from rpc.contexts import (
     can_choose_groups,
     choose_groups,
     client_context,
+    read_authorities,
     server_context,
     skip_verification,
     trusting_context,
@@ -232,3 +233,11 @@ def test_groups_are_left_to_openssl_if_python_cannot_set_them() -> None:
         choose_groups(client_context(), hybrid_first)
     choose_groups(client_context(), ["X25519"])
     assert can_choose_groups(["P-256"])
+
+
+def test_a_certificate_that_is_no_ca_counts_as_one_only_if_there_is_no_other(tmp_path):
+    authority, pinned, file = sign("authority"), sign("pinned", is_authority=False), tmp_path / "ca.pem"
+    file.write_text(pinned.pem)
+    assert read_authorities(str(file), "") == (pinned.pem,)
+    file.write_text(pinned.pem + authority.pem)
+    assert read_authorities(str(file), "") == (authority.pem,)
