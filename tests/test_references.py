@@ -20,7 +20,7 @@ FOLDERS = (*PACKAGES, "benchmarks", "deploy", "docs", "lictor", "tests")
 OTHERS = {
     *("rpc.enable_streaming", "agent.tls.cert.expiry", "agent.tls.cert.lifetime", "agent.checks.critical"),
     *("rpc.query", "rpc.rate_limit.exceeded", "rpc.rate_limit.log_dropped", "rpc.server.call", "server.isLeader"),
-    *("server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"),
+    *("rpc.request_error", "server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"),
 }
 """Names in backticks that look like modules: a configuration key, metrics, DNS names."""
 NAME = re.compile(rf"`((?!\w+\.(?:py|json|pem)\b)(?:{'|'.join(PACKAGES)})(?:\.\w+)+)(?:\(.*\))?`")

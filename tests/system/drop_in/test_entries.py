@@ -55,15 +55,22 @@ def test_a_repeated_key_in_json_causes_a_warning(lictor_only, server, tmp_path):
     assert "repeats a key" in server.cli("config", "write", str(file)).stderr
 
 
+def test_a_repeated_list_in_json_is_refused(lictor_only, server, tmp_path):
+    file, first = tmp_path / "entry.json", '[{"Name": "*", "Action": "allow"}]'
+    file.write_text(f'{{"Kind": "service-intentions", "Name": "twice", "Sources": {first}, "Sources": []}}')
+    assert "two lists named 'Sources'" in server.cli("config", "write", str(file)).stderr
+    assert server.send("GET", "config/service-intentions/twice").status == 404
+
+
 def test_the_service_of_a_peer_is_a_source_of_its_own(server):
     server.write_entry("service-intentions", "db", Sources=[{"Name": "guest", "Peer": "p", "Action": "allow"}])
     assert "allow" in server.cli("intention", "get", "peer:p/guest", "/db").stdout
     assert not server.get(f"{INTENTIONS}/match?by=source&name=guest")["guest"]
 
 
-def test_a_write_of_an_intention_ignores_computed_fields_and_the_datacenter(server):
+def test_a_write_of_an_intention_ignores_computed_fields(server):
     body = {"SourceName": "a", "DestinationName": "b", "Action": "deny", "CreatedAt": "", "UpdatedAt": "", "Hash": "?"}
-    created = server.call("POST", f"{INTENTIONS}?dc=unreachable", body)
+    created = server.call("POST", INTENTIONS, body)
     server.put(f"{INTENTIONS}/{created['ID']}", body)
     server.put(f"{INTENTIONS}/exact?source=a&destination=b", body)
 

@@ -67,7 +67,7 @@ def read_documents(name: str) -> list[SourceDocument]:
     try:
         if not name.lower().endswith((".yaml", ".yml")) and not _YAML.match(text):
             documents = [SourceDocument(name, parse_hcl(text))]
-            _warn_of_repeated_keys(text, documents[0])
+            _check_repeated_keys(text, name)
         else:
             documents = [SourceDocument(name, item.value, item.line_of) for item in parse_yaml(text)]
     except (HclError, YamlError) as error:
@@ -75,11 +75,25 @@ def read_documents(name: str) -> list[SourceDocument]:
     return [item for document in documents for item in _flatten(document)]
 
 
-def _warn_of_repeated_keys(text: str, document: SourceDocument) -> None:
-    """Warn of JSON that means something else to Consul, which takes only the last value of a key."""
+def _check_repeated_keys(text: str, file: str) -> None:
+    """Warn of JSON that means something else to Consul, which takes only the last value of a key.
+
+    Raises CommandError for lists: joining them may admit more callers, and taking the last may drop a denial.
+    """
+
+    def check_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        values: dict[str, Any] = {}
+        for key, value in pairs:
+            if values.setdefault(key, value) == value:
+                continue
+            if isinstance(values[key], list):
+                raise CommandError(f"Error: {file} has two lists named {key!r}; write them as one")
+            if isinstance(value, dict):
+                print(f"Warning: {file} repeats a key; all values of {key!r} apply, not only the last", file=sys.stderr)
+        return values
+
     with contextlib.suppress(HclError):  # It is not JSON.
-        if parse_json_text(text) != document.value:
-            print(f"Warning: {document.file} repeats a key; all its values apply, not only the last", file=sys.stderr)
+        parse_json_text(text, check_object)
 
 
 def _flatten(document: SourceDocument) -> Iterator[SourceDocument]:

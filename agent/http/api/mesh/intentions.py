@@ -78,8 +78,7 @@ def own_name(text: str, key: str) -> Side:
 
 
 async def _apply(request: ApiRequest, op: str, intention: Intention) -> Any:
-    """Write to the primary datacenter, whatever `?dc=` says."""
-    args = IntentionRequest(op=op, intention=intention, namespace=request.namespace)
+    args = IntentionRequest(op=op, intention=intention, datacenter=request.datacenter, namespace=request.namespace)
     return await request.call("Intention.Apply", args)
 
 
