@@ -5,6 +5,7 @@ import socket
 
 from eventloop.resolver import resolve_host
 from model.go.errors import dial_text, format_address, lookup_text
+from model.go.ip import parse_ip
 
 MAX_READ = 65536
 
@@ -45,7 +46,7 @@ async def resolve(target: str, port: int) -> list[tuple[str, int]]:
     if not host:
         raise OSError("lookup : no such host")
     try:
-        infos = await resolve_host(host, port)
+        infos = await resolve_host(str(parse_ip(host) or host), port)
     except socket.gaierror as error:
         raise OSError(lookup_text(host, error)) from None
     return list(dict.fromkeys((str(info[4][0]), int(info[4][1])) for info in infos))

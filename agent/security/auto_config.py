@@ -11,6 +11,7 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from agent.security.auto_encrypt import (
     find_rpc_address,
     server_address,
 )
+from eventloop.threads import run_detached
 from mesh import naming
 from model.codec.wire import WireError, pack, unpack
 from model.durable_files import write_atomically
@@ -148,7 +150,8 @@ async def request_auto_config(
 
     The agent's ACL token in `previous` is sent to the servers, which replace it unless it is still valid.
     """
-    await _wait_for_intro_token(config)
+    first_token = await _wait_for_intro_token(config)
+    may_change = os.path.isfile(config.auto_config.intro_token_file)
     key = ""
 
     async def find_addresses() -> list[str]:
@@ -168,7 +171,7 @@ async def request_auto_config(
         return AutoConfigRequest(
             datacenter=config.datacenter,
             node=config.node_name,
-            jwt=read_intro_token(config),
+            jwt=read_intro_token(config) if may_change else first_token,
             consul_token=secret,
             csr=request,
             segment=config.gossip.segment,
@@ -183,12 +186,11 @@ async def request_auto_config(
     return result
 
 
-async def _wait_for_intro_token(config: Config) -> None:
-    """Wait for the file with the token, which may be written after the agent's start."""
+async def _wait_for_intro_token(config: Config) -> str:
+    """Wait for the token, whose file may be a pipe, or be written after the agent's start."""
     while True:
         try:
-            read_intro_token(config)
-            return
+            return await run_detached(partial(read_intro_token, config))
         except ConfigError as error:
             if not config.auto_config.intro_token_file:
                 raise

@@ -66,9 +66,11 @@ class Address(NamedTuple):
 
 def parse_address(text: str, is_secure: bool = False) -> Address:
     """Parse host:port, or a URL with the scheme http, https or unix. Raises ValueError."""
+    import re
     from urllib.parse import urlsplit
 
     url = text if "://" in text else f"{'https' if is_secure else 'http'}://{text}"
+    url = re.sub(r"://\[([\w.-]+)\]", r"://\1", url, count=1)  # Scripts put brackets around any host.
     url = add_brackets(url).replace("://:", "://127.0.0.1:", 1)  # As in Go, an address without a host is the local one.
     try:
         parts = urlsplit(url)

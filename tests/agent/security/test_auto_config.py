@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import os
 import stat
 import time
 from pathlib import Path
@@ -101,3 +102,19 @@ async def test_after_an_expiry_all_servers_are_asked_and_the_new_token_applies(t
     on_settings = AsyncMock()
     await StoredAutoConfig(lambda: config, tmp_path, expired, lambda: ["127.0.0.2:8300"], on_settings).get_certificate()
     assert on_settings.await_args.args[0]["acl"]["tokens"] == {"agent": "new"}
+
+
+async def test_a_token_from_a_pipe_serves_every_request(monkeypatch):
+    reader, writer = os.pipe()
+    os.write(writer, b"piped")
+    os.close(writer)
+    source = f'auto_config {{ intro_token = "" intro_token_file = "/dev/fd/{reader}" }}'
+    config, _ = load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", ASKS, "-hcl", source])
+
+    async def call(dialer, config, find_addresses, method, make_args):
+        assert [make_args().jwt, make_args().jwt] == ["piped", "piped"]
+        return AutoConfigResponse()
+
+    monkeypatch.setattr(auto_config, "call_until_reply", call)
+    await auto_config.request_auto_config(config, None)
+    os.close(reader)

@@ -56,8 +56,9 @@ def _proxy_row(service: NodeService) -> dict[str, Any]:
     proxy.pop("EnvoyExtensions", None)
     for upstream in proxy.get("Upstreams", ()):
         upstream.pop("CentrallyConfigured", None)
-        if not upstream["Datacenter"]:
-            del upstream["Datacenter"]
+        for name in ("Datacenter", "DestinationType"):
+            if not upstream[name]:
+                del upstream[name]
     for path in proxy["Expose"].get("Paths", ()):
         path.setdefault("ParsedFromCheck", False)
     return proxy
