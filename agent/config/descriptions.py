@@ -230,10 +230,10 @@ KEYS: dict[str, tuple[object, str]] = {
         _NO_LIMIT,
         "Maximum number of reads per second that refresh one entry of the agent's cache.",
     ),
-    "check": (None, "A check of the node."),
+    "check": (None, "A [check](#checks) of the node."),
     "check_output_max_size": (4096, "Maximum size of a check's stored output, in bytes."),
     "check_update_interval": ("5m", "How long the sync of a check may be deferred if only its output has changed."),
-    "checks": ([], "Checks of the node."),
+    "checks": ([], "[Checks](#checks) of the node."),
     "client_addr": ("127.0.0.1", "Addresses for HTTP, DNS and gRPC, separated by spaces. Accepts a template."),
     "cloud": _NOT_YET,
     "config_entries.bootstrap": (
@@ -537,8 +537,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "server": (False, "Runs this agent as a server."),
     "server_name": (None, "Name that checks expect in certificates, with `enable_agent_tls_for_checks`."),
     "server_rejoin_age_max": ("168h", "A server that was offline for longer refuses to start; at least 6h."),
-    "service": (None, "A service to register."),
-    "services": ([], "Services to register."),
+    "service": (None, "A [service](#services) to register."),
+    "services": ([], "[Services](#services) to register."),
     "session_ttl_min": ("10s", "Minimum TTL of a session."),
     "skip_leave_on_interrupt": (Varies("true on servers"), "Does not leave the cluster on Ctrl-C."),
     "snapshot_agent": (

@@ -90,6 +90,20 @@ Keys with *yes* in the column *Reload* change immediately, others at the next st
 If anything is invalid, nothing changes.
 Neither a reload nor a restart renews an unchanged TTL check; its `status` is only the initial one.
 
+## Services
+
+| Field | Meaning |
+|---|---|
+| `name`, `id` | The name by which clients find the service, and that of this instance; by default the same. |
+| `address`, `port`, `socket_path` | Where it listens. Without an address, clients get the node's. |
+| `tagged_addresses` | Further addresses, such as `wan`, each with `address` and `port`. |
+| `tags`, `meta` | A list and a map of strings, by which clients select instances. |
+| `enable_tag_override` | Lets others change the tags in the catalog, instead of the agent restoring its own. |
+| `weights` | The weights in SRV records while it is `passing` or `warning`; 1 by default. |
+| `check`, `checks` | Its [checks](#checks). While one is critical, DNS omits the instance. |
+| `connect`, `kind`, `proxy` | Its part in [the mesh](mesh.md), such as `connect.sidecar_service`. |
+| `token` | The token that registers it. |
+
 ## Checks
 
 A check has one of the fields `http`, `tcp`, `udp`, `grpc`, `h2ping`, `os_service` and `args` (a script; with \
@@ -106,6 +120,7 @@ a row at which the status changes. A new check's first result counts at once, as
 | `deregister_critical_service_after` | Removes the service after this time in that status; at least a minute. |
 | `method`, `header`, `body`, `disable_redirects` | The request of an `http` check. 2xx passes, and 429 warns. |
 | `tcp_use_tls`, `grpc_use_tls`, `h2ping_use_tls`, `tls_server_name`, `tls_skip_verify` | TLS for the connection. |
+| `shell` | The shell in which a container runs `args`. |
 | `token` | The token that registers the check, and with which an alias reads another node. |
 
 A script passes with the exit code 0, and warns with 1.

@@ -151,7 +151,7 @@ async def request_auto_config(
     The agent's ACL token in `previous` is sent to the servers, which replace it unless it is still valid.
     """
     first_token = await _wait_for_intro_token(config)
-    may_change = os.path.isfile(config.auto_config.intro_token_file)
+    may_change = await asyncio.to_thread(os.path.isfile, config.auto_config.intro_token_file)
     key = ""
 
     async def find_addresses() -> list[str]:
