@@ -15,6 +15,8 @@ log = logging.getLogger("lictor.connect.proxy")
 
 HEARTBEAT_INTERVAL = 10.0
 """Seconds between two heartbeats; the check of a registered proxy fails after three times that."""
+DEREGISTRATION_DELAYS = (0.0, 0.5, 0.5)
+"""Seconds before each attempt to deregister the proxy."""
 MAX_PORT = 65535
 
 
@@ -100,11 +102,11 @@ class ProxyRegistration:
         }
 
     async def keep_registered(self) -> None:
-        """Register the proxy, then send heartbeats; registers it again if the agent has lost it."""
+        """Register the proxy, then send heartbeats; registers it again if it was lost or overwritten."""
         registered = False
         while True:
             try:
-                if not registered:
+                if not registered or not await run_detached(self._is_current):
                     await run_detached(lambda: self._api.put("/v1/agent/service/register", self._body))
                     log.info("registered Consul service: service=%s", self._id)
                     registered = True
@@ -115,9 +117,19 @@ class ProxyRegistration:
                 registered = registered and error.status != 404
             await asyncio.sleep(HEARTBEAT_INTERVAL)
 
+    def _is_current(self) -> bool:
+        """Return whether the agent has the proxy with its address and port. Raises ApiError."""
+        service = self._api.find(f"/v1/agent/service/{self._id}") or {}
+        return all(service.get(field) == self._body[field] for field in ("Address", "Port"))
+
     async def remove(self) -> None:
         """Deregister the proxy."""
-        try:
-            await run_detached(lambda: self._api.put(f"/v1/agent/service/deregister/{self._id}"))
-        except ApiError as error:
-            log.warning("service deregister failed: %s", error)
+        for delay in DEREGISTRATION_DELAYS:
+            await asyncio.sleep(delay)
+            try:
+                await run_detached(lambda: self._api.put(f"/v1/agent/service/deregister/{self._id}"))
+                return
+            except ApiError as error:
+                if error.status == 404:
+                    return
+                log.warning("service deregister failed: %s", error)
