@@ -267,15 +267,14 @@ def to_settings(config: AutoConfigSettings) -> dict[str, Any]:
             settings["encrypt_verify_incoming"] = encryption.verify_incoming
             settings["encrypt_verify_outgoing"] = encryption.verify_outgoing
     if (tls := config.tls) is not None:
+        verification = {"verify_outgoing": tls.verify_outgoing, "verify_server_hostname": tls.verify_server_hostname}
         settings["tls"] = {
             "defaults": {
                 "tls_min_version": to_current_version_name(tls.min_version),
                 "tls_cipher_suites": tls.cipher_suites,
             },
-            "internal_rpc": {
-                "verify_outgoing": tls.verify_outgoing,
-                "verify_server_hostname": tls.verify_server_hostname,
-            },
+            # A `false` here would override the agent's own `tls.defaults`.
+            "internal_rpc": {key: True for key, is_on in verification.items() if is_on},
         }
     return _drop_empty(settings)
 

@@ -23,6 +23,7 @@ from model.structs.auto_config import (
     AutoConfigGossip,
     AutoConfigResponse,
     AutoConfigSettings,
+    AutoConfigTls,
     AutoConfigTokens,
 )
 from model.structs.connect import IndexedCARoots, IssuedCert
@@ -118,3 +119,11 @@ async def test_a_token_from_a_pipe_serves_every_request(monkeypatch):
     monkeypatch.setattr(auto_config, "call_until_reply", call)
     await auto_config.request_auto_config(config, None)
     os.close(reader)
+
+
+@pytest.mark.parametrize(("own", "offered"), [("true", False), ("false", True)])
+def test_servers_can_only_turn_the_verification_of_their_names_on(own: str, offered: bool) -> None:
+    settings = auto_config.to_settings(AutoConfigSettings(tls=AutoConfigTls(verify_server_hostname=offered)))
+    tls = f"tls {{ defaults {{ verify_server_hostname = {own} }} }}"
+    config, _ = load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", ASKS, "-hcl", tls], settings)
+    assert config.tls.verify_server_hostname

@@ -104,6 +104,20 @@ def test_the_intro_token_goes_only_to_a_server_with_the_right_name(lab, server, 
     assert "newcomer" not in server.log.read_text()
 
 
+def test_auto_config_keeps_the_verification_in_a_clients_defaults(lab, server, authorities):
+    client = lab.launch(
+        node_name="careful",
+        tls={"defaults": {"ca_file": authorities["own"].ca, "verify_outgoing": True}},
+        auto_config={
+            "enabled": True,
+            "intro_token": sign(usual(aud=None)),
+            "server_addresses": [server.address("server")],
+        },
+    )
+    client.ready()
+    assert client.get("agent/self")["DebugConfig"]["TLS"]["InternalRPC"]["VerifyOutgoing"]
+
+
 @pytest.fixture
 def reload_tls(server):
     """Replaces sections of the server's `tls` for one test."""
