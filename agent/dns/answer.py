@@ -325,7 +325,7 @@ class Resolver:
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
         """Return the records of a host name that is registered in place of an address."""
         zone = self._find_zone(host)
-        if not zone:
+        if not zone or len(host) == len(zone):  # A container may be named `consul`, which only a recursor knows.
             self._sources.add(_UNWATCHED)
             return await recursors.addresses(host, ask.kind, self.config)
         if ask.aliases <= 0:

@@ -337,14 +337,15 @@ def pack(
 ) -> bytes:
     """Return a response with as many answers as fit into `size` bytes, and their additional records.
 
-    Nodes' metadata is dropped before any answer is. The TC flag is set if no answer fits, and with `set_tc` if any was
-    dropped. A selection of answers for plain UDP fits even uncompressed, in case a resolver expands the names.
+    Nodes' metadata and a target's further addresses are dropped before any answer is. The TC flag is set if no answer
+    fits, and with `set_tc` if any was dropped. A selection of answers for plain UDP fits even uncompressed, in case a
+    resolver expands the names.
     """
     answers = reply.answers
     count = high = most = min(len(answers), max_answers(size, udp_answer_limit))
     if most == len(answers) and len(whole := _pack(question, reply, compress).data) <= size:
         return bytes(whole)
-    additional = [record for record in reply.additional if record.kind != TXT]
+    additional = _essential_records(reply.additional)
     is_selection = size <= PLAIN_UDP and most < len(answers)
     low, best = 0, None  # The maximum that fits is in low…high; `best` has `low` answers.
     attempts = 0
@@ -365,6 +366,12 @@ def pack(
         attempts += 1
         guess = count * size // used if attempts <= 3 else (low + high + 1) // 2
         count = min(max(guess, low + 1), high)
+
+
+def _essential_records(additional: list[Record]) -> list[Record]:
+    """Return the additional records without metadata, and with one address of each family for a name."""
+    first = {(record.name, record.kind): record for record in reversed(additional)}
+    return [record for record in additional if record.kind != TXT and record == first[record.name, record.kind]]
 
 
 def _related_records(answers: list[Record], additional: list[Record]) -> list[Record]:

@@ -265,3 +265,20 @@ def test_a_target_is_in_the_datacenter_that_has_its_node(agent):
     agent.call("POST", "query", {"Name": "moved", "Service": {"Service": "moved"}})
     for kind in ("service", "query"):
         assert answers(agent, f"moved.{kind}.consul", "SRV") == ["1 1 80 moved.node.dc1.consul."]
+
+
+def test_a_host_that_is_named_like_the_domain_is_looked_up_by_recursors(lab):
+    agent = lab.start_server(recursors=[start_recursor(lab)])
+    register(agent, "container", "console", "consul")
+    assert answers(agent, "console.service.consul") == ["198.51.100.1", "consul."]
+
+
+def test_an_srv_record_is_kept_when_the_addresses_of_its_target_do_not_fit(agent):
+    register(agent, "pool-host", "pool-alias", "pool.service.consul")
+    instances = [{"ID": f"pool{number}", "Service": "pool", "Address": f"203.0.113.{number}"} for number in range(50)]
+    agent.put("txn", [{"Service": {"Verb": "set", "Node": "pool-host", "Service": one}} for one in instances])
+    question = DNSRecord.question("pool-alias.service.consul", "SRV")
+    question.add_ar(EDNS0(udp_len=600))
+    response = DNSRecord.parse(question.send("127.0.0.1", agent.ports["dns"], timeout=30))
+    assert [str(record.rdata.target) for record in response.rr] == ["pool.service.consul."]
+    assert QTYPE.A in {record.rtype for record in response.ar}
