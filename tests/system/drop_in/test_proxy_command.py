@@ -40,6 +40,17 @@ def test_the_proxy_in_the_environment_waits_for_its_registration(server):
         server.until(lambda: is_open(port))
 
 
+def test_a_sidecar_names_its_service_and_reports_its_end(server):
+    port, local = free_ports(2)
+    register_proxy(server, "named", port, DestinationServiceID="named-1", LocalServicePort=local)
+    with server.running("connect", "proxy", "-sidecar-for=named-1") as process:
+        server.until(lambda: is_open(port))
+        process.terminate()
+        output = process.stdout.read()
+    assert "        Sidecar for ID: named-1\n" in output
+    assert "==> Consul Connect proxy shutdown\n" in output
+
+
 def test_localhost_is_not_every_address(server):
     port, local = free_ports(2)
     with server.running("connect", "proxy", "-service=a", f"-listen=localhost:{port}", f"-service-addr=:{local}"):

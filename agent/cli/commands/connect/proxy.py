@@ -41,10 +41,14 @@ def proxy(flags: Flags) -> int:
     proxy_reference: str | dict[str, Any] = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")
     sidecar_for = flags["sidecar-for"] or ("" if proxy_reference else os.environ.get("CONNECT_SIDECAR_FOR", ""))
     try:
-        if sidecar_for and not flags["proxy-id"]:
+        is_sidecar = sidecar_for and not flags["proxy-id"]
+        if is_sidecar:
             proxy_reference = find_sidecar(api, sidecar_for)
         if proxy_reference:
-            print(f"    Configuration mode: Agent API\n              Proxy ID: {proxy_reference}")
+            print("    Configuration mode: Agent API")
+            if is_sidecar:
+                print(f"        Sidecar for ID: {sidecar_for}")
+            print(f"              Proxy ID: {proxy_reference}")
             for name in ("datacenter", "register"):
                 if flags[name]:
                     print(f"Warning: -{name} has no effect on a proxy that is already registered", file=sys.stderr)
@@ -69,7 +73,9 @@ def proxy(flags: Flags) -> int:
         if not host or not port.isdigit():
             return fail(f"-prometheus-addr: must be address:port, not {flags['prometheus-addr']!r}")
         metrics = host.strip("[]"), int(port)
-    return uvloop.run(_run_proxy(source, float(flags["drain"]), metrics, registration))
+    code = uvloop.run(_run_proxy(source, float(flags["drain"]), metrics, registration))
+    print("==> Consul Connect proxy shutdown")
+    return code
 
 
 def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
