@@ -18,7 +18,7 @@ from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_
 from mesh.envoy.log_format import admin_log, file_log
 from mesh.envoy.versions import CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, Release
 from mesh.naming import AGENT_CLUSTER
-from model.go.template import TemplateError, render_template
+from model.go.template import Dialect, TemplateError, format_scalar, render_template
 from model.namespaces import DEFAULT_PARTITION, Stored, spelled
 
 TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
@@ -136,10 +136,15 @@ def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
             traffic_sink.add_sink(document, options.traffic_key)
         return document
     try:
-        written = render_template(template, _template_fields(options, document))
+        written = render_template(template, _template_fields(options, document), Dialect({}, _format_field))
     except TemplateError as error:
         raise BootstrapError(f"{TEMPLATE_SETTING}: {error}") from None
     return _parse_object({TEMPLATE_SETTING: written}, TEMPLATE_SETTING)
+
+
+def _format_field(value: Any) -> str:
+    """Write a field as Go does; a list with at most one object is then valid JSON."""
+    return f"[{' '.join(value)}]" if isinstance(value, list) else format_scalar(value)
 
 
 def _template_fields(options: Bootstrap, document: Mapping[str, Any]) -> dict[str, Any]:

@@ -180,3 +180,8 @@ def test_an_option_with_its_value_in_one_word_is_not_repeated(server, tmp_path):
     flags = f"-envoy-binary={binary}", f"-grpc-addr={server.address('grpc')}", "-admin-bind=localhost:0"
     result = server.cli("connect", "envoy", register_sidecar(server), *flags, "--", "-l error", "--base-id 5")
     assert [result.stdout.split().count(option) for option in ("-l", "--base-id")] == [1, 1], result.stderr
+
+
+def test_a_template_can_write_the_list_of_admin_logs(server):
+    proxy = register_sidecar(server, envoy_bootstrap_json_tpl='{"admin": {"access_log": {{ .AdminAccessLogConfig }}}}')
+    assert bootstrap(server, proxy) == {"admin": {"access_log": []}}
