@@ -175,7 +175,7 @@ def _template_fields(options: Bootstrap, document: Mapping[str, Any]) -> dict[st
         "AdminBindPort": str(options.admin.port),
         "LocalAgentClusterName": AGENT_CLUSTER,
         "Token": options.token,
-        "StaticClustersJSON": join_json(item for item in resources["clusters"] if item["name"] != AGENT_CLUSTER),
+        "StaticClustersJSON": join_json(resources["clusters"][1:]),  # The first is the agent's.
         "StaticListenersJSON": join_json(resources.get("listeners", ())),
         "StaticSecretsJSON": "",
         "StatsSinksJSON": join_json(document.get("stats_sinks", ())),
@@ -222,7 +222,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         clusters.append(_cluster("self_admin", bootstrap.admin, "5s", **_http_options(bootstrap, 1)))
     if bootstrap.service_metrics is not None and settings.get("envoy_prometheus_bind_addr"):
         clusters.append(_cluster("service_metrics", bootstrap.service_metrics, "5s", **_http_options(bootstrap, 1)))
-    listeners += _parse_objects(settings, "envoy_extra_static_listeners_json")
+    listeners = _parse_objects(settings, "envoy_extra_static_listeners_json") + listeners
     sinks = _stats_sinks(settings)
     # In whole-host mode each proxy has its own path to the collector, and the shared Envoy has none.
     directory = "" if bootstrap.whole_host else str(settings.get(telemetry_socket.SETTING) or "")
