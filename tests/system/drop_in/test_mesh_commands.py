@@ -164,3 +164,26 @@ def test_a_misspelled_ca_configuration_is_refused(lictor_only, server, tmp_path)
     file = tmp_path / "ca.json"
     file.write_text(json.dumps({"Provider": "consul", "Confg": {"LeafCertTTL": "60h"}}))
     assert server.cli("connect", "ca", "set-config", f"-config-file={file}").returncode == 1
+
+
+@pytest.mark.parametrize("side", ["Source", "Destination"])
+def test_an_update_for_another_partition_leaves_the_local_intention(server, side):
+    body = {"SourceName": side.lower(), "DestinationName": "ledger", "Action": "deny"}
+    path = "connect/intentions/" + server.call("POST", "connect/intentions", body)["ID"]
+    assert server.send("PUT", path, body | {"Action": "allow", f"{side}Partition": "other"}).status == 400
+    assert server.get(path)["Action"] == "deny"
+    server.put(path, body | {f"{side}Partition": "default"})
+
+
+def test_a_peer_without_a_name_changes_no_local_intention(server):
+    server.write_entry("service-intentions", "till", Sources=[{"Name": "web", "Action": "deny"}])
+    pair = "source=peer:/web&destination=till"
+    for method, endpoint in (("PUT", "exact"), ("DELETE", "exact"), ("GET", "check")):
+        assert server.send(method, f"connect/intentions/{endpoint}?{pair}", {"Action": "allow"}).status == 500
+    assert server.get(f"connect/intentions/exact?{pair}")["Action"] == "deny"
+
+
+def test_a_description_from_a_heredoc_is_shown_trimmed(server):
+    source = {"Name": "web", "Action": "deny", "Description": "  Not yet\n"}
+    server.write_entry("service-intentions", "notes", Sources=[source])
+    assert "Description:  Not yet" in server.cli("intention", "get", "web", "notes").stdout.splitlines()

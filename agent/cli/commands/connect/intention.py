@@ -276,7 +276,7 @@ def get(flags: Flags) -> int:
     rows += [(f"Meta[{key}]:", value) for key, value in sorted((intention.get("Meta") or {}).items())]
     if intention.get("CreatedAt"):
         rows.append(("Created At:", _format_time(intention["CreatedAt"])))
-    print("\n".join(format_columns([list(row) for row in rows])))
+    print("\n".join(format_columns([[label, value.strip()] for label, value in rows])))
     if permissions := intention.get("Permissions"):
         print("Permissions:\n" + format_go_json(permissions, 2))
     return 0

@@ -12,7 +12,7 @@ from model.errors import (
     RpcError,
 )
 from model.go.json import JsonError, from_json, parse_json
-from model.namespaces import DEFAULT_PARTITION, NAMESPACES_IN_JSON, partition_problem, queried
+from model.namespaces import NAMESPACES_IN_JSON, partition_problem, queried
 from model.structs.intentions import (
     IndexedIntentionMatches,
     Intention,
@@ -51,6 +51,8 @@ def one_name(request: ApiRequest, key: str, may_be_empty: bool = False) -> Side:
     values = request.params.get(key, [])
     if len(values) != 1 or not (values[0] or may_be_empty):
         raise HttpError(500, f"required query parameter '{key}' not set")
+    if request.method != "GET" and values[0].startswith("peer:/"):  # It would change a local service's intention.
+        raise HttpError(500, f'{key} "{values[0]}" is invalid: the name of the peer is empty')
     return parse_name(values[0], key) if key == "source" else own_name(values[0], key)
 
 
@@ -72,7 +74,7 @@ def parse_name(text: str, key: str) -> Side:
 def own_name(text: str, key: str) -> Side:
     """Return a service of this cluster. Raises HttpError for one of a peer."""
     side = parse_name(text, key)
-    if side.peer:
+    if text.startswith("peer:"):
         raise HttpError(500, f'{key} "{text}" is invalid: cannot specify a peer here')
     return side
 
@@ -144,25 +146,21 @@ async def create(request: ApiRequest) -> Any:
 
 
 def _check_partitions(intention: Intention) -> None:
-    for name, value in (
-        ("SourcePartition", intention.source_partition),
-        ("DestinationPartition", intention.destination_partition),
-    ):
-        if NAMESPACES_IN_JSON.get() and (problem := partition_problem(value)):
-            raise HttpError(400, f"Invalid {name}: {problem}")
+    for side, value in (("Source", intention.source_partition), ("Destination", intention.destination_partition)):
+        if not (problem := partition_problem(value)):
+            continue
+        if NAMESPACES_IN_JSON.get():
+            raise HttpError(400, f"Invalid {side}Partition: {problem}")
+        raise HttpError(400, f"Cannot specify a {side.lower()} partition with this endpoint")
 
 
 def _check_namespaces(intention: Intention) -> None:
-    """Raise HttpError for a namespace or a partition while they are not enabled."""
+    """Raise HttpError for a namespace while they are not enabled."""
     if NAMESPACES_IN_JSON.get():
         return
     for name, value in (("SourceNS", intention.source_ns), ("DestinationNS", intention.destination_ns)):
         if value not in ("", "default"):
             raise HttpError(400, f"Invalid {name}({value}): Namespaces is a Consul Enterprise feature")
-    if intention.source_partition not in ("", DEFAULT_PARTITION):
-        raise HttpError(400, "Cannot specify a source partition with this endpoint")
-    if intention.destination_partition not in ("", DEFAULT_PARTITION):
-        raise HttpError(400, "Cannot specify a destination partition with this endpoint")
 
 
 @route(
