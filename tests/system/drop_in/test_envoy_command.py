@@ -62,6 +62,11 @@ def test_an_empty_backend_port_means_envoys_own_metrics(server):
     assert bootstrap(server, proxy, "-prometheus-backend-port=") == bootstrap(server, proxy)
 
 
+def test_a_template_can_write_the_list_of_admin_logs(server):
+    proxy = register_sidecar(server, envoy_bootstrap_json_tpl='{"admin": {"access_log": {{ .AdminAccessLogConfig }}}}')
+    assert bootstrap(server, proxy) == {"admin": {"access_log": []}}
+
+
 def test_a_gateway_in_the_catalog_needs_no_agent_read(server):
     service = {"Kind": "ingress-gateway", "Service": "far", "Port": 1}
     server.put("catalog/register", {"Node": "other", "Address": "127.0.0.1", "Service": service})
@@ -180,8 +185,3 @@ def test_an_option_with_its_value_in_one_word_is_not_repeated(server, tmp_path):
     flags = f"-envoy-binary={binary}", f"-grpc-addr={server.address('grpc')}", "-admin-bind=localhost:0"
     result = server.cli("connect", "envoy", register_sidecar(server), *flags, "--", "-l error", "--base-id 5")
     assert [result.stdout.split().count(option) for option in ("-l", "--base-id")] == [1, 1], result.stderr
-
-
-def test_a_template_can_write_the_list_of_admin_logs(server):
-    proxy = register_sidecar(server, envoy_bootstrap_json_tpl='{"admin": {"access_log": {{ .AdminAccessLogConfig }}}}')
-    assert bootstrap(server, proxy) == {"admin": {"access_log": []}}
