@@ -185,3 +185,15 @@ def test_an_option_with_its_value_in_one_word_is_not_repeated(server, tmp_path):
     flags = f"-envoy-binary={binary}", f"-grpc-addr={server.address('grpc')}", "-admin-bind=localhost:0"
     result = server.cli("connect", "envoy", register_sidecar(server), *flags, "--", "-l error", "--base-id 5")
     assert [result.stdout.split().count(option) for option in ("-l", "--base-id")] == [1, 1], result.stderr
+
+
+def test_a_template_gets_all_extra_resources_before_the_generated_ones(server):
+    proxy = register_sidecar(
+        server,
+        envoy_bootstrap_json_tpl='{"all": [{{ .StaticClustersJSON }}, {{ .StaticListenersJSON }}]}',
+        envoy_extra_static_clusters_json='{"name": "local_agent"}, {}',
+        envoy_extra_static_listeners_json='{"name": "extra"}',
+        envoy_stats_bind_addr="127.0.0.1:1",
+    )
+    names = [resource.get("name") for resource in bootstrap(server, proxy)["all"]]
+    assert names == ["local_agent", None, "self_admin", "extra", "envoy_metrics_listener"]
