@@ -31,7 +31,7 @@ log = logging.getLogger("lictor.agent.leaf")
 MAX_CERTIFICATES = 4096
 """Maximum cached certificates; clients may request any name, so beyond this the oldest is evicted."""
 ROOTS_IDLE_TIMEOUT = 3600.0
-"""Seconds for which the roots are followed after the last request for a certificate."""
+"""Seconds for which the roots are followed after the last request, and then while a certificate is valid."""
 RETRY_INTERVAL = 5.0
 """Seconds until the next attempt while a certificate that could not be renewed is still valid."""
 MAX_STARTING, RATE_LIMIT_PAUSES = 8, (0.25, 0.25, 0.5, 1.0)
@@ -100,7 +100,8 @@ class LeafCertificates:
         return DCSpecificRequest(datacenter=self._datacenter, allow_stale=True)
 
     def _accept_roots(self, reply: IndexedCARoots) -> IndexedCARoots:
-        if self._clock() - self._last_request > ROOTS_IDLE_TIMEOUT:
+        is_idle = self._clock() - self._last_request > ROOTS_IDLE_TIMEOUT
+        if is_idle and not any(self._find_valid(key, reply) for key in self._certificates):
             raise Done
         return msgspec.structs.replace(reply, last_contact=0)  # Otherwise every reply would count as a change.
 

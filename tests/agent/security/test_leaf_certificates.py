@@ -102,6 +102,24 @@ async def test_the_old_certificate_is_served_while_signing_fails(monkeypatch: py
     assert (await leafs.get("web")).modify_index != first.modify_index
 
 
+async def test_a_rarely_requested_certificate_is_served_without_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leaf_certificates, "ROOTS_IDLE_TIMEOUT", 60.0)
+    now, servers = [time.time()], Servers()
+    leafs = LeafCertificates(servers, "dc1", lambda: now[0])
+    first = await leafs.get("web")
+    now[0] += 61
+    servers.rotate()
+    async with asyncio.timeout(60):
+        while leafs._roots.running and leafs._roots.version == 1:
+            await asyncio.sleep(0.01)
+
+    async def fail(*args: object) -> None:
+        raise RpcError("no server responds")
+
+    monkeypatch.setattr(servers, "call", fail)
+    assert await leafs.get("web") is first
+
+
 async def test_expiry_and_failed_renewals_are_exported_as_metrics() -> None:
     now, servers, metrics = [time.time()], Servers(), Metrics()
     leafs = LeafCertificates(servers, "dc1", lambda: now[0])
