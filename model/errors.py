@@ -35,6 +35,10 @@ class StaleCommand(RpcError):
     """A command was validated against rows that have changed since, so it had no effect."""
 
 
+class ServerConnectionFailed(RpcError):
+    """This client agent could not connect to a server, or lost the connection."""
+
+
 class KnownError(RpcError):
     """An error that callers handle in a way of its own, and recognize by `TEXT`."""
 

@@ -34,7 +34,7 @@ from gossip.options import PoolOptions
 from model.codec.wire import Wire
 from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import check_receiver
-from model.errors import FORWARDED, NoServers, RateLimited, RpcError
+from model.errors import FORWARDED, NoServers, RateLimited, RpcError, ServerConnectionFailed
 from model.go.text import go_quote
 from model.membership import ALL_SEGMENTS
 from model.metrics import METRICS
@@ -64,7 +64,7 @@ def _to_rpc_error(error: RpcError | ConnectionError) -> RpcError:
     _FAILED.add()
     if isinstance(error, RpcError):
         return error.prefixed("" if isinstance(error, NoServers) else FORWARDED)
-    return RpcError(f"{FORWARDED}{error}")
+    return ServerConnectionFailed(f"{FORWARDED}{error}")
 
 
 @dataclass
@@ -284,7 +284,7 @@ class Client(SubscribingCaller):
             return await snapshot_stream.send_request(address, request, archive, self.dialer)
         except ConnectionError as error:
             self.router.mark_failed(address)
-            raise RpcError(f"{FORWARDED}{error}") from None
+            raise ServerConnectionFailed(f"{FORWARDED}{error}") from None
 
     def set_limits(self, connections: int, call_timeout: float, largest_write: int = 0) -> None:
         """Set the call timeout in seconds. `connections` is ignored: a client has no RPC port."""

@@ -49,7 +49,7 @@ from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
 from http_client.api.protocol import REASON_HEADER
 from model.durable_files import StorageError
-from model.errors import ClusterUnavailable, RpcError
+from model.errors import ClusterUnavailable, NoServers, RpcError, ServerConnectionFailed
 from model.go.paths import clean_path
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
@@ -176,6 +176,8 @@ class HttpServer:
             return ApiResponse(f"The response cannot be created: {error}".encode(), 500, TEXT)
         if isinstance(error, RpcError):
             response = rpc_error(error)
+            if isinstance(error, NoServers | ServerConnectionFailed) and request.target.startswith("/v1/peering"):
+                response.status = 503  # As in Consul, which makes these calls with gRPC.
             if isinstance(error, ClusterUnavailable):
                 response.headers[REASON_HEADER] = self._explain_unavailability()
             if request.method == "GET" and request.target.startswith(_META_ON_ERRORS):

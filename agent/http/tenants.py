@@ -16,7 +16,10 @@ _ONLY_IN_PARTITIONS = (
 )
 """Paths on which Consul ignores a namespace."""
 _WITH_TENANTS = _IN_NAMESPACES + _ONLY_IN_PARTITIONS
-_TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
+_TENANT_INDEPENDENT = (
+    *("/v1/acl/bootstrap", "/v1/acl/logout", "/v1/acl/replication", "/v1/acl/token/self"),
+    *("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview"),
+)
 _ALSO_IN_NAMESPACES = (
     *("/v1/query", "/v1/agent/connect/proxy-", "/v1/agent/connect/tap/", "/v1/internal/acl/authorize"),
     *("/v1/internal/service-virtual-ip", "/v1/event/fire/", "/v1/traffic/"),

@@ -273,17 +273,16 @@ _UNKNOWN_SNAKE_CASE = frozenset(
 """Snake-case keys that Consul's agent endpoints reject, although they accept the others."""
 
 
+_ALWAYS_SNAKE_CASE = frozenset(("ConnectProxyConfig", "Upstream", "ExposePath", "ServiceConnect", "ServiceDefinition"))
+"""Structs whose snake-case keys every endpoint accepts."""
 _AGENT_ALIASES = {"CheckType": {"args": "scriptargs"}, "CheckDefinition": {"args": "scriptargs"}}
 """Aliases of fields that the agent's endpoints accept, by struct."""
 _AGENT_IGNORES = {"ServiceConnect": frozenset(("proxy",)), "CheckType": frozenset(("serviceid", "service_id"))}
 """Fields that the agent's endpoints accept and ignore, by struct."""
-_IGNORES = {
-    "DeregisterRequest": frozenset(("address",)),
-    "HealthCheckDefinition": frozenset(
-        ("intervalduration", "timeoutduration", "deregistercriticalserviceafterduration")
-    ),
-}
+_IGNORES = {"DeregisterRequest": frozenset(("address",))}
 """Fields that every endpoint accepts and ignores, by struct."""
+_LENIENT = frozenset(("HealthCheckDefinition",))
+"""Structs in which every endpoint ignores unknown fields."""
 _WITH_PARTITION = frozenset(("CoordinateUpdateRequest",))
 """Structs without a namespace that accept `Partition` while namespaces are enabled."""
 
@@ -312,14 +311,16 @@ class _StructFields:
         self.agent_ignores = self.ignores | _AGENT_IGNORES.get(cls.__name__, frozenset())
 
     def is_ignored(self, key: str, style: Style) -> bool:
-        return key.lower() in (self.agent_ignores if style == "agent" else self.ignores)
+        ignored = self.agent_ignores if style == "agent" else self.ignores
+        return self.cls.__name__ in _LENIENT or key.lower() in ignored
 
     def find(self, key: str, style: Style) -> Field | None:
         field = self.by_name.get(key)
         if field is None:
             folded = key.lower()
             field = self.by_fold.get(folded)
-            if field is None and style == "agent" and "_" in key and folded not in _UNKNOWN_SNAKE_CASE:
+            has_snake_case = style == "agent" or self.cls.__name__ in _ALWAYS_SNAKE_CASE
+            if field is None and has_snake_case and "_" in key and folded not in _UNKNOWN_SNAKE_CASE:
                 field = self.by_fold.get(folded.replace("_", ""))
             if field is None and style == "agent" and folded in self.agent_aliases:
                 field = self.by_fold[self.agent_aliases[folded]]
