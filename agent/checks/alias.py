@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
 from agent.config.definitions.checks import is_alias
+from model.go.text import go_quote
 from model.kinds import CRITICAL, PASSING, SERF_HEALTH, WARNING
 from model.names import SERVERS_SERVICE
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
@@ -51,9 +52,9 @@ def worst_result(others: list[HealthCheck]) -> Result:
     worst, output, has_others = PASSING, "No checks found.", False
     for other in others:
         if other.status == CRITICAL:
-            return CRITICAL, f'Aliased check "{other.name}" failing: {other.output}'
+            return CRITICAL, f"Aliased check {go_quote(other.name)} failing: {other.output}"
         if other.status == WARNING:
-            worst, output = WARNING, f'Aliased check "{other.name}" failing: {other.output}'
+            worst, output = WARNING, f"Aliased check {go_quote(other.name)} failing: {other.output}"
         has_others = True
     return worst, "All checks passing." if worst == PASSING and has_others else output
 

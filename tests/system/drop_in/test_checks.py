@@ -173,6 +173,12 @@ def test_an_alias_finds_the_service_of_its_own_server(agent):
     assert "could not be found" not in result_of(agent, "own-server")[1]
 
 
+def test_an_alias_escapes_the_name_of_a_failing_check(agent):
+    agent.put("catalog/register", {"Node": "quoted", "Address": "127.0.0.1", "Check": {"Name": 'disk "C:\\"'}})
+    agent.put("agent/service/register", {"Name": "quoted", "Check": {"AliasNode": "quoted"}})
+    assert agent.until(lambda: result_of(agent, "service:quoted")[1]) == r'Aliased check "disk \"C:\\\"" failing: '
+
+
 def test_an_alias_follows_a_node_by_its_id(lictor_only, agent):
     node = {"Node": "by-id", "ID": str(uuid.uuid4()), "Address": "127.0.0.1"}
     agent.put("catalog/register", {**node, "Check": {"Name": "disk", "Status": "warning"}})

@@ -104,7 +104,15 @@ def redirect(server, *flags):
         assert process.stdout.readline()
         result = server.cli("connect", "redirect-traffic", "-proxy-uid=7", f"-netns=/proc/{process.pid}/ns/net", *flags)
         assert result.returncode == 0, result.stderr
+        assert result.stdout == "    Successfully applied traffic redirection rules\n"
         return process.communicate()[0]
+
+
+def test_redirecting_to_a_proxy_without_a_port_causes_a_warning(lictor_only, server):
+    proxy = {"Kind": "connect-proxy", "Name": "portless", "SocketPath": "/a", "Proxy": {"DestinationServiceName": "a"}}
+    server.put("agent/service/register", proxy)
+    result = server.cli("connect", "redirect-traffic", "-proxy-uid=7", "-proxy-id=portless", "-dry-run")
+    assert "has no port" in result.stderr
 
 
 def test_exclusions_have_the_forms_of_iptables(server):

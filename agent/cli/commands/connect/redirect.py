@@ -57,7 +57,7 @@ def redirect_traffic(flags: Flags) -> int:
     _run_command(["nft", "-f", "-"], flags["netns"], START_TRACKING)  # If nft refuses, the next call says why.
     sockets = _run_command([*LIST_SOCKETS], flags["netns"]).stdout
     _apply_rules(compose_script(redirection, sockets), flags["netns"])
-    print("Successfully applied traffic redirection rules")
+    print("    Successfully applied traffic redirection rules")
     return 0
 
 
@@ -72,6 +72,8 @@ def _collect_settings(flags: Flags) -> Redirection:
             raise CommandError(f"{flags['proxy-id']} is not the proxy of a service")
         settings: dict[str, Any] = proxy["Proxy"].get("Config") or {}
         inbound = Settings(settings, "proxy", _warn).count("bind_port", 65535) or proxy["Port"]
+        if not inbound:
+            _warn("the proxy has no port, so incoming connections cannot reach it")
         if outbound in (0, OUTBOUND_PORT):
             outbound = proxy["Proxy"].get("TransparentProxy", {}).get("OutboundListenerPort", 0)
         exposed = (proxy["Proxy"].get("Expose") or {}).get("Paths") or ()
