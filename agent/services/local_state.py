@@ -274,7 +274,8 @@ class LocalState:
         """Add or replace a check; `token` as for a service."""
         check_id = check_key(check)
         previous = self.checks.get(check_id)
-        if previous != check or self._check_tokens.get(check_id, "") != token:
+        if previous != check or self._check_tokens.get(check_id, "") != token or check_id in self._output_timers:
+            self._cancel_output_timer(check_id)
             self._changes.mark_check(check_id)
         self.checks[check_id] = check
         self._removed_checks.pop(check_id, None)
@@ -325,6 +326,11 @@ class LocalState:
             seconds = self.output_interval * (0.5 + random.random())
             loop = asyncio.get_running_loop()
             self._output_timers[check_id] = loop.call_later(seconds, self._sync_output, check_id)
+
+    def sync_outputs(self) -> None:
+        """Sync all deferred outputs now."""
+        for check_id in list(self._output_timers):
+            self._sync_output(check_id)
 
     def _sync_output(self, check_id: ScopedID) -> None:
         self._cancel_output_timer(check_id)

@@ -196,6 +196,7 @@ class Registrations:
         if config.discard_check_output:
             for check_id, check in self.local.checks.items():
                 self.local.update_check(check_id, check.status, "")
+        self.local.sync_outputs()
 
     def _prepare_run(self, check_id: ScopedID, check: CheckType) -> CheckType:
         """Return the definition for a check's next run. Raises ProbeAborted if a reload has forbidden it."""

@@ -94,3 +94,20 @@ def test_failed_removals_are_repeated_by_an_agent_that_cannot_read_services(agen
     agent.put("agent/token/agent", {"Token": agent.create_token('node_prefix "" { policy = "write" }')})
     agent.until(lambda: not agent.get("catalog/service/gone") and not agent.get("health/checks/stays"))
     assert agent.get("catalog/service/stays")
+
+
+def test_a_registration_or_a_reload_syncs_a_deferred_output(lab):
+    agent = lab.start_server(check_update_interval="1h")
+
+    def read_output():
+        return agent.get("health/checks/web")[0]["Output"]
+
+    register(agent, "web", Check={"TTL": "1h"})
+    for note in ("first", "second"):
+        agent.put(f"agent/check/pass/service:web?note={note}")
+    assert read_output() == "first"
+    register(agent, "web", Check={"TTL": "1h"})
+    assert read_output() == "second"
+    agent.put("agent/check/pass/service:web?note=third")
+    agent.reload()
+    agent.until(lambda: read_output() == "third")
