@@ -107,3 +107,11 @@ def test_the_snapshot_in_a_data_directory_can_be_inspected(lab):
         return any("Register" in server.cli("snapshot", "inspect", str(state)).stdout for state in states)
 
     server.until(inspect)
+
+
+def test_rtt_finds_a_node_whose_name_is_no_clean_path(server):
+    node = "tcp://db"
+    server.put("catalog/register", {"Node": node, "Address": "127.0.0.1"})
+    server.put("coordinate/update", {"Node": node, "Coord": {"Vec": [0] * 8, "Height": 0.001}})
+    server.until(lambda: any(row["Node"] == node for row in server.get("coordinate/nodes")))
+    assert "rtt: 2.000 ms" in server.cli("rtt", node, node.upper()).stdout

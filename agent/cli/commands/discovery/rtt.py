@@ -45,11 +45,11 @@ def _parse_coordinates(rows: list[dict[str, Any]], key: str) -> dict[str, Coordi
 
 def _fetch_lan_coordinates(api: ApiClient, name: str) -> dict[str, CoordinateVector]:
     try:
-        rows = api.get(f"/v1/coordinate/node/{name}")
+        rows = [row for row in api.get("/v1/coordinate/nodes") or () if row["Node"].lower() == name.lower()]
     except ApiError as error:
-        if error.status == 404:
-            raise CommandError(f'Could not find a coordinate for node "{name}"') from None
         raise CommandError(f"Error getting coordinates: {error}") from None
+    if not rows:
+        raise CommandError(f'Could not find a coordinate for node "{name}"')
     return _parse_coordinates(rows, "Segment")
 
 
