@@ -31,6 +31,11 @@ def test_exposing_a_service_again_replaces_its_hosts(server):
     assert not server.get("config/ingress-gateway/edge")["Listeners"][0]["Services"][0]["Hosts"]
 
 
+def test_an_empty_namespace_is_no_part_of_an_exposed_name(server):
+    assert server.cli(*EXPOSE, "-service=/cart", "-ingress-gateway=/porch").returncode == 0
+    assert server.get("config/ingress-gateway/porch")["Listeners"][0]["Services"][0]["Name"] == "cart"
+
+
 def test_a_denied_service_is_not_exposed(lictor_only, server):
     server.write_entry("service-intentions", "vault", Sources=[{"Name": "door", "Action": "deny"}])
     result = server.cli(*EXPOSE, "-service=vault", "-ingress-gateway=door")

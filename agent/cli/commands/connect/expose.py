@@ -20,7 +20,8 @@ def expose(flags: Flags) -> int:
     problem = _check_flags(flags)
     if problem:
         return fail(f"Error: {problem}")
-    gateway, service, api = flags["ingress-gateway"], flags["service"], create_client(flags)
+    # A leading slash follows an empty namespace.
+    gateway, service, api = flags["ingress-gateway"].lstrip("/"), flags["service"].lstrip("/"), create_client(flags)
     gateway_namespace, gateway_name = split_namespace(gateway)
     namespace, name = split_namespace(service)
     api = api.within(gateway_namespace or api.namespace)
@@ -56,7 +57,7 @@ def _read_protocol(flags: Flags) -> str:
 
 def _check_flags(flags: Flags) -> str:
     for name in ("ingress-gateway", "service"):
-        if not flags[name]:
+        if not flags[name].lstrip("/"):
             return f"A {name} name must be given via the -{name} flag."
     if not 0 < flags["port"] <= MAX_PORT:
         return "A port must be provided via the -port flag."
