@@ -74,9 +74,15 @@ def load_profile(env: Mapping[str, str], name: str) -> dict[str, str]:
             raise CloudError(f"Error reading {path}: it is not a valid AWS config or credentials file") from None
         for section in (f"profile {name}", name):
             if parser.has_section(section):
-                settings |= dict(parser.items(section))
+                settings |= {key: _unwrap(value) for key, value in parser.items(section)}
                 break
     return settings
+
+
+def _unwrap(value: str) -> str:
+    """Return a single word without its quotes and its comment; other values, such as commands, stay as they are."""
+    match = re.fullmatch(r'("?)([^\s"]+)\1(?:\s+[#;].*)?', value)
+    return match[2] if match else value
 
 
 def find_region(env: Mapping[str, str]) -> str:

@@ -179,7 +179,7 @@ def test_an_aws_role_is_bound_to_a_service(agent: Agent, aws: str) -> None:
         (("-method=plain", *SINK, "-bearer-token-file=x"), "AKIAROLE", "Cannot use '-bearer-token-file'"),
         (("-method=plain", "-token-sink-file=s"), "AKIAROLE", "Missing '-aws-auto-bearer-token' flag"),
         (("-method=plain", *SINK, "-aws-sts-endpoint=file:///etc/passwd"), "AKIAROLE", "Invalid -aws-sts-endpoint"),
-        (("-method=plain", *SINK[:2], "-aws-server-id-header-value=a b"), "AKIAROLE", "printable ASCII"),
+        (("-method=plain", *SINK[:2], "-aws-server-id-header-value=a\nb"), "AKIAROLE", "printable ASCII"),
     ],
 )  # fmt: skip
 def test_an_untrusted_principal_gets_no_token(

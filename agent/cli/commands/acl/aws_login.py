@@ -12,7 +12,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.clouds import aws_account
 from agent.clouds.api_requests import send_request
-from agent.clouds.aws_account import FORM, PRINTABLE
+from agent.clouds.aws_account import FORM
 from agent.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, CredentialScope, sign_request
@@ -39,13 +39,12 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
     """Create the bearer token for an auth method of type aws-iam. Raises CommandError."""
     env = os.environ if environment is None else environment
     aws_credentials = select_credentials(flags, env)
-    region = _select_region(flags, env)
-    url = _sts_url(flags, region)
+    region, url = _select_endpoint(flags, env)
     timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     headers = {"Content-Type": FORM}
     server_id = flags["aws-server-id-header-value"]
     if server_id:
-        if not PRINTABLE.fullmatch(server_id):
+        if not (server_id.isascii() and server_id.isprintable()):
             raise CommandError("Invalid -aws-server-id-header-value: it must contain only printable ASCII")
         headers[_SERVER_ID] = server_id
     scope = CredentialScope("sts", region)
@@ -63,13 +62,19 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
     )
 
 
-def _sts_url(flags: Flags, region: str) -> str:
-    url = flags["aws-sts-endpoint"] or f"https://sts.{region}.{region_domain(region)}/"
+def _select_endpoint(flags: Flags, env: Mapping[str, str]) -> tuple[str, str]:
+    """Return the region for signatures, and the URL of STS. Raises CommandError."""
+    region, url = flags["aws-region"] or aws_account.find_region(env) or "us-east-1", flags["aws-sts-endpoint"]
+    if region == "aws-global":
+        region, url = "us-east-1", url or "https://sts.amazonaws.com/"
+    if not url and not is_region(region):
+        raise CommandError(f"Invalid AWS region {region!r}")
+    url = url or f"https://sts.{region}.{region_domain(region)}/"
     if "://" not in url:
         url = f"https://{url}"
     if not url.lower().startswith(("https://", "http://")):
         raise CommandError("Invalid -aws-sts-endpoint: it must be an http or https URL")
-    return str(url)
+    return region, url
 
 
 def _encode_base64(text: str) -> str:
@@ -114,7 +119,7 @@ def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
     return "user" if match[1] else "role", match[2]
 
 
-# Credentials and region
+# Credentials
 
 
 def select_credentials(flags: Flags, env: Mapping[str, str]) -> Credentials:
@@ -125,14 +130,7 @@ def select_credentials(flags: Flags, env: Mapping[str, str]) -> Credentials:
             if not (key and secret):
                 raise CommandError("Flags -aws-access-key-id and -aws-secret-access-key must be set together")
             return aws_account.validate_credentials(key, secret, session)
-        region = _select_region(flags, env)
-        return aws_account.find_credentials({**env, "AWS_REGION": region}, _sts_url(flags, region))
+        region, url = _select_endpoint(flags, env)
+        return aws_account.find_credentials({**env, "AWS_REGION": region}, url)
     except CloudError as error:
         raise CommandError(str(error)) from None
-
-
-def _select_region(flags: Flags, env: Mapping[str, str]) -> str:
-    region = flags["aws-region"] or aws_account.find_region(env) or "us-east-1"
-    if not is_region(region) and not flags["aws-sts-endpoint"]:
-        raise CommandError(f"Invalid AWS region {region!r}")
-    return str(region)
