@@ -79,6 +79,8 @@ def create_authority(
     )
     if uris:
         builder = builder.add_extension(x509.SubjectAlternativeName(uris), critical=False)
+    if any("*" in constraint for constraint in constraints):
+        raise certificates.CertificateError("a name constraint cannot contain *; a domain covers all names below it")
     if constraints:
         permitted = [_dns_name(constraint) for constraint in constraints]
         builder = builder.add_extension(x509.NameConstraints(permitted, None), critical=True)

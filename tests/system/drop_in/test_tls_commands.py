@@ -64,3 +64,9 @@ def test_the_domain_may_end_with_a_dot(program, tmp_path):
     for words in ("ca", "create"), ("cert", "create", "-server"):
         subprocess.run([program, "tls", *words, "-domain=consul."], cwd=tmp_path, timeout=120, check=True)
     assert (tmp_path / "dc1-server-consul.-0.pem").exists()
+
+
+def test_a_wildcard_is_no_name_constraint(lictor_only, program, tmp_path):
+    words = [program, "tls", "ca", "create", "-name-constraint", "-additional-name-constraint=*.example.com"]
+    result = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 1 and "a domain covers all names below it" in result.stderr
