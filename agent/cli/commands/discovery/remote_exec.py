@@ -68,8 +68,7 @@ class JobResults:
                 print(f"==> {node}: acknowledged", flush=True)
         elif kind == "exit":
             self._print_output(node, b"")
-            text = value.decode("ascii", "replace")
-            self.codes[node] = int(text) if text.lstrip("-").isdigit() else 1
+            self.codes[node] = int(value) if re.fullmatch(rb"[+-]?[0-9]{1,10}", value) else 1
             print(f"==> {node}: finished with exit code {self.codes[node]}", flush=True)
         elif value:
             self._print_output(node, value)
@@ -94,15 +93,16 @@ def execute(flags: Flags) -> int:
     if problem:
         return fail(problem)
     api = create_client(flags)
-    started = time.monotonic()
     try:
         with handle_stop_signals(), _open_session(api, flags) as session:
-            code = _run_job(api, flags, session, job)
+            return _run_job(api, flags, session, job)
     except StopRequested:
         return fail("Interrupted; commands that have started on nodes continue")
+
+
+def _print_progress(flags: Flags, text: str) -> None:
     if flags["verbose"]:
-        print(f"Completed in {time.monotonic() - started:.2f} seconds")
-    return code
+        print(text, flush=True)
 
 
 def check_filters(flags: Flags) -> str:
@@ -121,7 +121,7 @@ def _compose_job(flags: Flags) -> dict[str, Any] | str:
     """Return the job for the nodes, or an error in the arguments."""
     if not any(flags.arguments):
         return "Must specify a command to execute"
-    job: dict[str, Any] = {"Command": "", "Args": None, "Script": None, "Wait": flags["wait"]}
+    job: dict[str, Any] = {"Wait": flags["wait"]}
     if flags.arguments == ["-"]:
         script = sys.stdin.buffer.read()
         if not script:
@@ -132,18 +132,22 @@ def _compose_job(flags: Flags) -> dict[str, Any] | str:
     return {**job, "Args": flags.arguments}
 
 
-def _find_session_node(api: ApiClient, datacenter: str) -> dict[str, Any]:
+def _find_session_node(api: ApiClient, flags: Flags) -> dict[str, Any]:
     """Return the fields that bind a session to a server if the datacenter is not the agent's. Raises CommandError."""
+    datacenter = flags["datacenter"]
     fields: dict[str, Any] = {"NodeChecks": []}
     with suppress(ApiError):  # The token may lack agent:read.
         agent = api.within("").get("/v1/agent/self")["Config"]
-        if agent["Datacenter"] == datacenter:
+        if agent["Datacenter"] == datacenter.lower():
             return {}
         fields["Name"] = f"Remote Exec via {agent['NodeName']}@{agent['Datacenter']}"
+    _print_progress(flags, "Remote exec in foreign datacenter, using Session TTL")
     servers = api.within(DEFAULT_NAMESPACE if api.namespace else "").get("/v1/health/service/consul", passing=True)
     if not servers:
         raise CommandError(f"datacenter {datacenter} has no healthy server to hold the session")
-    return fields | {"Node": servers[0]["Node"]["Node"]}
+    node = servers[0]["Node"]["Node"]
+    _print_progress(flags, f"Binding session to remote node {printable(node)}@{datacenter}")
+    return fields | {"Node": node}
 
 
 def _compose_job_prefix(flags: Flags, session: str) -> str:
@@ -155,7 +159,7 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
     """Keep a session alive for the block; deletes it and its keys afterwards."""
     body: dict[str, Any] = {"Name": "Remote Exec", "TTL": f"{SESSION_TTL}s", "Behavior": "delete"}
     if flags["datacenter"]:
-        body |= _find_session_node(api, flags["datacenter"])
+        body |= _find_session_node(api, flags)
     session = str(api.put("/v1/session/create", body)["ID"])
     finished = threading.Event()
 
@@ -167,8 +171,7 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
                 print(f"Session renew failed: {error}", file=sys.stderr)
 
     threading.Thread(target=keep_alive, daemon=True).start()
-    if flags["verbose"]:
-        print(f"Created remote execution session: {session}", flush=True)
+    _print_progress(flags, f"Created remote execution session: {session}")
     try:
         yield session
     finally:
@@ -182,18 +185,19 @@ def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
 
 def _run_job(api: ApiClient, flags: Flags, session: str, job: dict[str, Any]) -> int:
     job_prefix = _compose_job_prefix(flags, session)
-    api.put(f"/v1/kv/{job_prefix}job", json.dumps(job).encode(), acquire=session)  # Deleted with the session.
-    if flags["verbose"]:
-        print("Uploaded remote execution spec", flush=True)
+    if not api.put(f"/v1/kv/{job_prefix}job", json.dumps(job).encode(), acquire=session):  # Deleted with the session.
+        raise CommandError(f"Failed to store the job: {job_prefix}job is locked")
+    _print_progress(flags, "Uploaded remote execution spec")
     time.sleep(max(0, flags["wait-repl"]) / SECOND)
     filters = {name: flags[name] for name in ("node", "service", "tag")}
-    payload = json.dumps({"Prefix": clean_folder(flags["prefix"]), "Session": session}).encode()
+    payload = json.dumps({"Prefix": clean_folder(flags["prefix"]), "Session": session}, separators=(",", ":")).encode()
     event = api.call("PUT", "/v1/event/fire/_rexec", filters, payload)["ID"]
-    if flags["verbose"]:
-        print(f"Fired remote execution event: {event}", flush=True)
+    _print_progress(flags, f"Fired remote execution event: {event}")
+    started = time.monotonic()
     results = JobResults(job_prefix, flags["verbose"])
     _collect_results(api, job_prefix, results, flags["wait"])
     print(f"{len(results.codes)} / {len(results.acknowledged)} node(s) completed / acknowledged")
+    _print_progress(flags, f"Completed in {time.monotonic() - started:.2f} seconds")
     failed = any(results.codes.values()) or results.is_running
     return NODE_FAILED_EXIT_CODE if failed else 0
 

@@ -108,11 +108,12 @@ def _format_state(state: dict[str, Any]) -> list[str]:
         f"Optimistic Failure Tolerance: {state['OptimisticFailureTolerance']}",
         f"Leader:                       {state['Leader']}",
         *_format_ids("", "Voters", state["Voters"]),
-        *_format_ids("", "Read Replicas", state.get("ReadReplicas")),
     ]
+    if replicas := state.get("ReadReplicas"):
+        lines += _format_ids("", "Read Replicas", replicas)
     if zones := state.get("RedundancyZones"):
         lines.append("Redundancy Zones:")
-        for name, zone in zones.items():
+        for name, zone in sorted(zones.items()):
             lines += [f"   {name}:", f"      Failure Tolerance: {zone['FailureTolerance']}"]
             lines += (line for title in ("Voters", "Servers") for line in _format_ids(6 * " ", title, zone[title]))
     if upgrade := state.get("Upgrade"):
@@ -120,8 +121,8 @@ def _format_state(state: dict[str, Any]) -> list[str]:
         lines.append(f"   Target Version: {upgrade.get('TargetVersion', '')}")
         for version in ("Target", "Other"):
             for role in ("Voters", "Non-Voters", "ReadReplicas"):
-                ids = upgrade.get(f"{version}Version{role.replace('-', '')}")
-                lines += _format_ids("   ", f"{version} Version {role}", ids)
+                if ids := upgrade.get(f"{version}Version{role.replace('-', '')}"):
+                    lines += _format_ids("   ", f"{version} Version {role}", ids)
     lines.append("Servers:")
     for server_id in sorted(state["Servers"]):
         lines += [f"   {server_id}", *_format_server(state["Servers"][server_id])]
@@ -129,7 +130,7 @@ def _format_state(state: dict[str, Any]) -> list[str]:
 
 
 def _format_ids(indent: str, title: str, ids: list[str] | None) -> list[str]:
-    return [f"{indent}{title}:", *(f"{indent}   {server_id}" for server_id in ids)] if ids else []
+    return [f"{indent}{title}:", *(f"{indent}   {server_id}" for server_id in ids or ())]
 
 
 def _format_server(server: dict[str, Any]) -> list[str]:
