@@ -244,6 +244,7 @@ def _is_refused_name(check: CheckType, output: str) -> bool:
 
 def format_expiry(last: str) -> str:
     """Return the output of an expired TTL check; `last` is its last output."""
-    if not last or last.startswith("TTL expired"):
+    prefix = "TTL expired (last output before timeout follows): "
+    if last in ("", "TTL expired") or last.startswith(prefix):
         return "TTL expired"
-    return f"TTL expired (last output before timeout follows): {last}"
+    return prefix + last

@@ -186,3 +186,10 @@ def test_an_alias_follows_a_node_by_its_id(lictor_only, agent):
     agent.until(lambda: result_of(agent, "by-id")[0] == "warning")
     agent.put("catalog/register", {**node, "Check": {"Name": "disk", "Status": "passing"}})
     agent.until(lambda: result_of(agent, "by-id")[0] == "passing")
+
+
+def test_an_expired_check_repeats_an_output_about_another_expiry(agent):
+    agent.put("agent/check/register", {"Name": "ping", "TTL": "100ms"})
+    agent.put("agent/check/update/ping", {"Status": "warning", "Output": "TTL expired in transit"})
+    agent.until(lambda: result_of(agent, "ping")[0] == "critical")
+    assert result_of(agent, "ping")[1].endswith("follows): TTL expired in transit")

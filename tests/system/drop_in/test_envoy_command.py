@@ -197,3 +197,12 @@ def test_a_template_gets_all_extra_resources_before_the_generated_ones(server):
     )
     names = [resource.get("name") for resource in bootstrap(server, proxy)["all"]]
     assert names == ["local_agent", None, "self_admin", "extra", "envoy_metrics_listener"]
+
+
+def test_a_wrapper_of_envoy_does_not_ignore_broken_pipes(server, tmp_path):
+    binary = tmp_path / "envoy"
+    binary.write_text("#!/bin/sh\ncat \"$2\" >/dev/null\nsh -c 'kill -PIPE $$'\necho $?")
+    binary.chmod(0o700)
+    flags = f"-envoy-binary={binary}", f"-grpc-addr={server.address('grpc')}", "-admin-bind=localhost:0"
+    result = server.cli("connect", "envoy", register_sidecar(server), *flags, "-ignore-envoy-compatibility")
+    assert result.stdout.endswith("141\n"), result.stderr

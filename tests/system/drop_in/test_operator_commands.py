@@ -6,6 +6,8 @@ import tarfile
 
 import pytest
 
+from tests.system.drop_in.web_server import serve
+
 
 @pytest.fixture(scope="module")
 def server(shared_lab):
@@ -154,3 +156,29 @@ def test_a_restore_ignores_stale(server, snapshot):
 def test_a_snapshot_is_read_from_a_pipe(server, snapshot, action):
     command, environment = server.command("snapshot", action, "/dev/stdin")
     subprocess.run(command, env=environment, input=snapshot.read_bytes(), timeout=120, check=True)
+
+
+def run_with_replies(agent, replies, *words):
+    """Run a command against a stand-in that has a status and a body for some paths, and denies the others."""
+
+    def respond(request):
+        status, request.reply = replies.get(request.path.removeprefix("/v1/"), (403, b""))
+        return status
+
+    with serve(respond) as web:
+        return agent.cli(*words, CONSUL_HTTP_ADDR=web.address).stdout
+
+
+def test_a_snapshot_of_an_unhealthy_cluster_is_named_by_its_leaders_version(server, snapshot, tmp_path):
+    health = json.dumps({"Servers": [{"Leader": True, "Version": "1.16.1"}]}).encode()
+    replies = {"operator/autopilot/health": (429, health), "snapshot": (200, snapshot.read_bytes())}
+    run_with_replies(server, replies, "snapshot", "save", "-append-filename=version", str(tmp_path / "a.snap"))
+    assert (tmp_path / "a-1.16.1.snap").exists()
+
+
+def test_a_deleted_peering_shows_whole_seconds_and_its_address(server):
+    peer = {"Name": "west", "ID": "1", "State": "DELETING", "CreateIndex": 1, "ModifyIndex": 2}
+    peer |= {"DeletedAt": "2026-01-02T03:04:05.678Z", "PeerServerAddresses": ["127.0.0.1:8503"]}
+    replies = {"peering/west": (200, json.dumps(peer).encode())}
+    text = run_with_replies(server, replies, "peering", "read", "-name=west")
+    assert "03:04:05Z\n" in text and ":8503\nImported Services" in text

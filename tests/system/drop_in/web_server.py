@@ -6,13 +6,17 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class _Handler(BaseHTTPRequestHandler):
+    reply = b""
+    """The body of the response, which `respond` may set."""
+
     def do_GET(self):
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append(self)
         self.send_response(self.server.respond(self))
         self.send_header("Location", "/moved")
-        self.send_header("Content-Length", "0")
+        self.send_header("Content-Length", str(len(self.reply)))
         self.end_headers()
+        self.wfile.write(self.reply)
 
     def do_POST(self):
         self.do_GET()

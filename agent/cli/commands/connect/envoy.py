@@ -4,6 +4,7 @@ import json
 import os
 import re
 import secrets
+import signal
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -370,6 +371,8 @@ def exec_envoy(binary: str, bootstrap: str, arguments: list[str], parent: Sequen
         with open_anonymous_file(bootstrap.encode()) as file:
             os.set_inheritable(file.fileno(), True)
             words = [*parent, binary, "--config-path", f"/dev/fd/{file.fileno()}", *arguments]
+            for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and programs would inherit that.
+                signal.signal(number, signal.SIG_DFL)
             os.execvp(words[0], words)
     except OSError as error:
         raise CommandError(f"Couldn't run envoy binary {binary}: {go_text(error)}") from None

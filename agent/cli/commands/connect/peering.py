@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import re
 import sys
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,6 +17,8 @@ from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import format_address
+
+_FRACTION = re.compile(r"\.\d+")
 
 
 def _require_name(flags: Flags) -> str:
@@ -60,7 +63,7 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
     imported, exported = _count_services(peer)
     lines = [f"{'Name:':<14}{peer['Name']}", f"{'ID:':<14}{peer['ID']}"]
     if peer.get("DeletedAt"):
-        lines.append(f"{'DeletedAt:':<14}{peer['DeletedAt']}")
+        lines.append(f"{'DeletedAt:':<14}{_FRACTION.sub('', peer['DeletedAt'])}")
     lines.append(f"{'State:':<14}{peer['State']}")
     if peer.get("Meta"):
         lines += ["Meta:", *(f"    {key}={value}" for key, value in sorted(peer["Meta"].items()))]
@@ -69,9 +72,8 @@ def _format_peer(peer: dict[str, Any]) -> list[str]:
         f"{'Peer ID:':<23}{peer.get('PeerID', '')}",
         f"{'Peer Server Name:':<23}{peer.get('PeerServerName', '')}",
         f"{'Peer CA Pems:':<23}{len(peer.get('PeerCAPems') or ())}",
-        *(["Peer Server Addresses:"] if peer.get("PeerServerAddresses") else []),
+        "Peer Server Addresses:" if peer.get("PeerServerAddresses") else "",
         *(f"    {address}" for address in peer.get("PeerServerAddresses") or ()),
-        "",
         f"Imported Services: {imported}",
         f"Exported Services: {exported}",
         *(

@@ -99,8 +99,10 @@ def _append_to_name(api: ApiClient, file: Path, flags: Flags) -> Path:
     if wanted.isdisjoint(_NAME_PARTS):
         return file
     if wanted == {"version"}:
-        with suppress(ApiError, StopIteration):  # Tokens from Consul have operator:read for this, not agent:read.
-            servers = api.get("/v1/operator/autopilot/health")["Servers"]
+        # Tokens from Consul have operator:read for this, not agent:read.
+        with suppress(ApiError, StopIteration, json.JSONDecodeError):
+            status, body, _ = api.request("GET", "/v1/operator/autopilot/health")
+            servers = (json.loads(body)["Servers"] or ()) if status in (200, 429) else ()  # 429: a server is unhealthy.
             return _add_suffixes(file, [next(server["Version"] for server in servers if server["Leader"])])
     agent = api.get("/v1/agent/self")
     values = {
