@@ -212,7 +212,11 @@ class Metrics:
 
     def latest_interval(self) -> Interval:
         """Return the newest finished interval, or the current one if none is finished yet."""
-        return self._intervals[-1] if self._intervals else self._collect(close=False)
+        return self.recent_intervals()[-1]
+
+    def recent_intervals(self) -> list[Interval]:
+        """Return the finished intervals of the last minute, oldest first, or else the current one."""
+        return list(self._intervals) or [self._collect(close=False)]
 
     def _collect(self, close: bool) -> Interval:
         for poll in list(self._pollers):

@@ -1,6 +1,7 @@
 """`TelemetryDriver`: closes the intervals of this process's metrics and sends them to the configured sinks."""
 
 import asyncio
+import ipaddress
 import logging
 import socket
 import sys
@@ -35,6 +36,8 @@ log = logging.getLogger("lictor.agent.telemetry")
 FLUSH_INTERVAL = 1.0
 """Seconds between two flushes to statsd and similar sinks."""
 MAX_DATAGRAM = 1400
+FAILURES_BEFORE_WARNING = 3
+"""The first datagrams may fail only because the receiver has another address of `localhost`."""
 CONNECT_TIMEOUT = 5.0
 RECONNECT_INTERVAL = 10.0
 MAX_STREAMS = 16
@@ -114,10 +117,10 @@ class TelemetryDriver:
             return await asyncio.to_thread(lambda: format_prometheus(readings, naming) + format_process_metrics())
 
     def dump(self) -> None:
-        """Write the last finished interval to standard error, without waiting for its reader."""
+        """Write the intervals of the last minute to standard error, without waiting for its reader."""
         if self._dump is None or self._dump.done():
-            text = f"{format_dump(self._registry.latest_interval(), self.naming)}\n".encode("utf-8", "replace")
-            self._dump = run_detached(partial(StreamOutput(sys.stderr.fileno()).write, text))
+            text = "".join(f"{format_dump(interval, self.naming)}\n" for interval in self._registry.recent_intervals())
+            self._dump = run_detached(partial(StreamOutput(sys.stderr.fileno()).write, text.encode("utf-8", "replace")))
 
     def can_stream(self) -> bool:
         """Return whether another client may stream metrics."""
@@ -151,7 +154,7 @@ class TelemetryDriver:
         return format_statsd(gauges, cursor.read_updates(self._registry.series()), self.naming, tags)
 
     async def _send_datagrams(self, address: str, tags: tuple[str, ...] | None) -> None:
-        cursor, flush_count = SeriesCursor(), 0
+        cursor, flush_count, failures = SeriesCursor(), 0, 0
         client: socket.socket | None = None
         try:
             while True:
@@ -159,11 +162,13 @@ class TelemetryDriver:
                 lines = self._compose_lines(cursor, tags, flush_count % round(INTERVAL / FLUSH_INTERVAL) == 0)
                 flush_count += 1
                 try:
-                    client = client or await _open_datagram_socket(address)
+                    client = client or await _open_datagram_socket(address, failures)
                     for packet in pack_datagrams(lines, MAX_DATAGRAM):
                         client.send(packet)
                 except OSError as error:
-                    log.debug("cannot send metrics: address=%s error=%s", address, error)
+                    failures += 1
+                    level = logging.WARNING if failures == FAILURES_BEFORE_WARNING else logging.DEBUG
+                    log.log(level, "cannot send metrics, will retry: address=%s error=%s", address, error)
                     if client is not None:  # The receiver may have been restarted with a new socket.
                         client.close()
                         client = None
@@ -194,7 +199,7 @@ class TelemetryDriver:
                 writer.close()
 
 
-async def _open_datagram_socket(address: str) -> socket.socket:
+async def _open_datagram_socket(address: str, failures: int) -> socket.socket:
     """Open a non-blocking socket to `host:port` or `unix:///path`. Raises OSError."""
     family: int = socket.AF_UNIX
     path = address.removeprefix("unix://")
@@ -202,7 +207,9 @@ async def _open_datagram_socket(address: str) -> socket.socket:
     if path == address:
         host, _, port = address.rpartition(":")
         infos = await resolve_host(host.strip("[]") or "127.0.0.1", int(port), socket.SOCK_DGRAM)
-        family, target = infos[0][0], infos[0][4]
+        # Only at loopback addresses is a missing receiver certain to cause an error, so only they take turns.
+        is_local = all(ipaddress.ip_address(info[4][0]).is_loopback for info in infos)
+        family, _, _, _, target = infos[failures % len(infos) if is_local else 0]
     client = socket.socket(family, socket.SOCK_DGRAM)
     try:
         client.setblocking(False)

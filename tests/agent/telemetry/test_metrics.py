@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from agent.config.settings import Telemetry
 from agent.http.middleware.route_metrics import MeasuredRoutes, shown_path
+from agent.telemetry import driver
 from agent.telemetry.driver import TelemetryDriver
 from agent.telemetry.expiry_warnings import ExpiryWarnings
 from agent.telemetry.formats import (
@@ -30,6 +31,7 @@ from agent.telemetry.formats import (
 from agent.telemetry.prometheus import format_prometheus, take_readings
 from model.metrics import MAX_RECENT, Metrics
 from tests.support.process import Agent
+from tests.support.waiting import until_async
 
 
 def _filled() -> Metrics:
@@ -262,6 +264,38 @@ def test_the_dump_is_human_readable() -> None:
     text = format_dump(_filled().roll(1_700_000_010.0), MetricNames(Telemetry(), ""))
     assert "[2023-11-14 22:13:20 +0000 UTC][G] 'consul.raft.peers': 3.000" in text
     assert "[S] 'consul.api.http.GET.v1_kv_': Count: 2 Min: 1.500 Mean: 2.000" in text
+
+
+async def test_the_dump_has_earlier_intervals(capfd: pytest.CaptureFixture[str]) -> None:
+    metrics = _filled()
+    metrics.roll(10.0)
+    metrics.roll(20.0)
+    driver.TelemetryDriver(Telemetry(), lambda _: None, metrics).dump()
+    await until_async(lambda: os.fstat(sys.stderr.fileno()).st_size)
+    assert "consul.raft.apply" in capfd.readouterr().err
+
+
+async def test_a_receiver_is_found_at_any_address_of_localhost_and_its_loss_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def resolve(host: str, port: int, kind: int) -> list[Any]:
+        return [(socket.AF_INET, kind, 0, "", (address, port)) for address in ("127.0.0.2", "127.0.0.1")]
+
+    monkeypatch.setattr(driver, "resolve_host", resolve)
+    monkeypatch.setattr(driver, "FLUSH_INTERVAL", 0.01)
+    monkeypatch.setattr(driver, "INTERVAL", 0.01)
+    with socket.socket(type=socket.SOCK_DGRAM) as receiver:
+        receiver.bind(("127.0.0.1", 0))
+        receiver.settimeout(60)
+        settings = Telemetry(dogstatsd_address=f"localhost:{receiver.getsockname()[1]}")
+        telemetry = driver.TelemetryDriver(settings, lambda _: None, Metrics())
+        await telemetry.start()
+        try:
+            assert b"|g" in await asyncio.to_thread(receiver.recv, 65536)
+            receiver.close()
+            await until_async(lambda: any(record.levelname == "WARNING" for record in caplog.records))
+        finally:
+            await telemetry.stop()
 
 
 def test_route_metrics_are_named_after_the_path() -> None:
