@@ -4,6 +4,7 @@ from typing import Annotated, Any
 
 from model.codec.wire import (
     HIDDEN,
+    OMIT,
     WIRE_OMIT,
     RequestNamespace,
     Wire,
@@ -122,7 +123,7 @@ class FederationState(Wire, frozen=True):
     """The mesh gateways of one datacenter, as others see them."""
 
     datacenter: str = ""
-    mesh_gateways: list[CheckServiceNode] | None = None
+    mesh_gateways: Annotated[list[CheckServiceNode] | None, OMIT] = None
     primary_modify_index: int = 0
     updated_at: GoTime = ZERO_TIME
     create_index: int = 0

@@ -66,11 +66,12 @@ async def execute_failover(
             if nodes:
                 break
             continue
+        service = msgspec.structs.replace(query.service, peer="", namespace=namespace)
         request = PreparedQueryExecuteRemoteRequest(
             connect=args.connect,
             datacenter=target.datacenter,
             limit=args.limit,
-            query=msgspec.structs.replace(query, service=msgspec.structs.replace(query.service, namespace=namespace)),
+            query=msgspec.structs.replace(query, service=service),
             token=args.token,
             allow_stale=args.allow_stale,
             require_consistent=args.require_consistent,
@@ -92,6 +93,7 @@ async def execute_failover(
             dns=reply.dns,
             datacenter=reply.datacenter or target.datacenter,
             peer_name="",
+            results_filtered_by_acls=reply.results_filtered_by_acls,
             namespace=namespace,
         )
         if reply.nodes:

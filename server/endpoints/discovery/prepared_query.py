@@ -52,6 +52,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
     if query is None:
         raise RpcError("Must provide a prepared query")
     authz = authorizer(context, args)
+    query = msgspec.structs.replace(query, session=query.session.lower())
     rows = context.fsm.store.queries.rows
     if args.op == "create":
         if query.id:
@@ -65,9 +66,10 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             _check_id(query.id)
         except RpcError as error:
             raise error.prefixed("Prepared Query lookup failed: ") from None
-        old = rows.get(query.id)
+        old, _ = context.fsm.store.queries.get(query.id)
         if old is None:
             raise RpcError(f"Cannot modify non-existent prepared query: '{query.id}'")
+        query = msgspec.structs.replace(query, id=old.id)
         if old.name or old.template.type:
             authz.require("query", "write", old.name)
         elif _is_foreign(context, authz, old, "write"):
@@ -111,9 +113,8 @@ def _check_definition(query: PreparedQuery) -> None:
         raise RpcError(f"Bad NearestN '{failover.nearest_n}', must be >= 0")
     if failover.targets and (failover.nearest_n or failover.datacenters):
         raise RpcError("Targets cannot be populated with NearestN or Datacenters")
-    for meta in (service.node_meta, service.service_meta):
-        if problem := pairs_problem(meta):
-            raise RpcError(problem)
+    if problem := pairs_problem(service.node_meta):
+        raise RpcError(problem)
     if query.dns.ttl:
         try:
             ttl = parse_duration(query.dns.ttl)
@@ -214,7 +215,8 @@ def list_queries(context: Context, args: DCSpecificRequest, watch: Watch | None)
     authz = authorizer(context, args)
     rows, index = context.fsm.store.queries.list_all(watch)
     seen = [_redact_token(row, authz) for row in rows if _can_read(row, authz)]
-    return IndexedPreparedQueries(queries=seen, index=index, results_filtered_by_acls=len(seen) < len(rows))
+    hidden = any(not _can_read(row, authz) for row in rows if row.name or row.template.type)
+    return IndexedPreparedQueries(queries=seen, index=index, results_filtered_by_acls=hidden)
 
 
 def _resolve(context: Context, args: PreparedQueryExecuteRequest) -> PreparedQuery:

@@ -43,7 +43,7 @@ def raft_configuration(context: Context, args: DCSpecificRequest, watch: Watch |
             address=server.address,
             leader=leader is not None and leader.id == server.id,
             voter=server.voter,
-            protocol_version="3",
+            protocol_version="3" if server.id in names else "unknown",
             last_index=last_indexes.get(server.id, 0),
         )
         for server in context.raft.servers

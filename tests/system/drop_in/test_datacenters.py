@@ -123,3 +123,59 @@ def test_a_new_intermediate_renews_leaves(secondary):
     first, ca = secondary.until(serial), secondary.get("connect/ca/configuration")
     secondary.put("connect/ca/configuration", ca | {"Config": ca["Config"] | {"PrivateKeyBits": 384}})
     secondary.until(lambda: serial() != first, 30)
+
+
+def create_query(server, name, session="", **service):
+    return server.call("POST", "query", {"Name": name, "Session": session, "Service": service})["ID"]
+
+
+@pytest.fixture(scope="module")
+def remote_service(primary, secondary):
+    """Return the fields of a query for a service that only the secondary datacenter has."""
+    secondary.put("catalog/register", {"Node": "far", "Address": "127.0.0.2", "Service": {"Service": "far"}})
+    primary.until(lambda: primary.get("catalog/service/far?dc=dc2"))
+    return {"Service": "far", "Failover": {"Datacenters": ["dc2"]}}
+
+
+def test_a_query_for_a_peer_fails_over_to_the_own_instances_of_a_datacenter(primary, remote_service):
+    create_query(primary, "imported", Peer="partner", **remote_service)
+    result = primary.get("query/imported/execute")
+    assert (len(result["Nodes"]), result["Datacenter"], result["PeerName"]) == (1, "dc2", "")
+
+
+def test_a_failover_reports_hidden_instances_only_to_callers_with_a_token(primary, remote_service):
+    create_query(primary, "hidden", **remote_service)
+    token = primary.create_token('service "far" { policy = "read" }')
+    primary.until(lambda: primary.get("query/hidden/execute", token)["ResultsFilteredByACLs"])
+    assert not primary.get("query/hidden/execute", token="")["ResultsFilteredByACLs"]
+
+
+def test_the_ids_in_the_writes_of_a_query_ignore_case(primary):
+    session = primary.put("session/create")["ID"]
+    query_id = create_query(primary, "", session.upper(), Service="web")
+    primary.put(f"query/{query_id.upper()}", {"Name": "renamed", "Service": {"Service": "web"}})
+    assert primary.get(f"query/{query_id}")[0]["Name"] == "renamed"
+    primary.call("DELETE", f"query/{query_id.upper()}")
+    assert primary.send("GET", f"query/{query_id}").status == 404
+
+
+def test_a_list_does_not_reveal_that_there_are_unnamed_queries(primary):
+    create_query(primary, "", primary.put("session/create")["ID"], Service="web")
+    response = primary.send("GET", "query", token=primary.create_token('query_prefix "" { policy = "read" }'))
+    assert (response.status, response.headers["X-Consul-Results-Filtered-By-ACLs"]) == (200, None)
+
+
+def test_a_query_may_name_any_metadata_of_services(primary):
+    create_query(primary, "labelled", Service="web", ServiceMeta={"example.com/tier": "front"})
+
+
+def test_a_federation_state_outlives_its_gateways(primary):
+    def read_state():
+        return primary.get("internal/federation-state/DC1")["State"]
+
+    gateway = {"Service": "gateway", "Kind": "mesh-gateway", "Port": 8443}
+    primary.put("catalog/register", {"Node": "edge", "Address": "127.0.0.3", "Service": gateway})
+    primary.until(lambda: read_state().get("MeshGateways"))
+    primary.put("catalog/deregister", {"Node": "edge"})
+    primary.until(lambda: "MeshGateways" not in read_state())
+    assert primary.send("GET", "internal/federation-state/unknown")[:2] == (404, "")

@@ -287,9 +287,9 @@ async def mesh_gateways(request: ApiRequest) -> ApiResponse:
 async def federation_state(request: ApiRequest) -> ApiResponse:
     """The mesh gateways of one datacenter."""
     request.require_rest("datacenter name")
-    args = FederationStateQuery(target_datacenter=request.rest, **request.query_options())
+    args = FederationStateQuery(target_datacenter=request.rest.lower(), **request.query_options())
     reply = await request.call("FederationState.Get", args)
     if reply.state is None:
-        raise HttpError(404, f"Federation state not found: {request.rest}")
+        return ApiResponse(status=404)
     body = {"State": _federation_row(reply.state), **meta_fields(reply, request), "ConsistencyLevel": ""}
     return request.json(body, reply, consistency=False)
