@@ -298,7 +298,7 @@ class CatalogTables:
         if row is None:
             if watch is not None:
                 watch.track(topics.NODES)
-            return None, [], self._root._indexes.get(NODE_EXTINCTION) or self._catalog_index()
+            return None, [], self._root._indexes.get(NODE_EXTINCTION)
         key = NodeName(row.node)
         self._track_node(watch, key)
         if watch is not None and NodeName(node) not in (key, row.id.lower()):

@@ -11,6 +11,7 @@ from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
 from model.codec.wire import pack
 from model.errors import PermissionDenied, RpcError
 from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
+from model.names import NodeName
 from model.store.watches import Watch
 from model.structs.base import Meta
 from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo, ServiceRef
@@ -63,6 +64,7 @@ def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) 
     """Return one node with its services and checks."""
     catalog, authz = open_catalog(context, args, watch)
     node, _, index = catalog.node_services(args.node, watch)
+    index = index or catalog.node_index(NodeName(args.node))
     if not authz.node_read(node.node if node is not None else args.node):
         return IndexedNodeDump(index=index, results_filtered_by_acls=True)
     if node is None:

@@ -36,3 +36,12 @@ def test_an_invalid_forwarded_address_yields_to_that_of_the_client(agent):
 def test_the_list_of_tags_does_not_end_with_spaces(agent):
     output = agent.cli("catalog", "services", "-tags").stdout
     assert output.startswith("consul") and not output.endswith(" \n")
+
+
+@pytest.mark.parametrize("path", ["node", "node-services"])
+def test_the_index_of_a_missing_node_ignores_other_nodes(agent, path):
+    def read_index(node):
+        agent.put("catalog/register", {"Node": f"{node}-{path}", "Address": "127.0.0.2"})
+        return int(agent.send("GET", f"catalog/{path}/late-{path}?index=1&wait=10ms").headers["X-Consul-Index"])
+
+    assert read_index("first") == read_index("second") < read_index("late")
