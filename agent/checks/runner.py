@@ -140,8 +140,8 @@ class CheckRunner:
         await self._tasks.wait()
 
     def count_checks(self) -> tuple[int, int]:
-        """Return the numbers of running tasks and of TTL timers."""
-        return len(self._check_tasks), len(self._timers)
+        """Return the numbers of running script checks and of TTL timers."""
+        return sum(check_kind(self._definitions[key]) == "script" for key in self._check_tasks), len(self._timers)
 
     def set_status(self, check_id: ScopedID, status: str) -> None:
         """Set the current status, so that only a change of it is logged."""

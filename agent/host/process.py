@@ -26,10 +26,10 @@ def write_pid_file(path: str) -> None:
 
 
 def remove_pid_file(path: str) -> None:
-    """Remove the file if it still contains this process's ID."""
+    """Remove the file if it still contains this process's ID. A pipe or terminal stays: reading it would block."""
     try:
         file = Path(path)
-        if file.read_text().strip() == str(os.getpid()):
+        if file.is_file() and file.read_text().strip() == str(os.getpid()):
             file.unlink()
     except OSError:
         pass  # Already removed.

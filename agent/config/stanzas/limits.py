@@ -33,8 +33,8 @@ def read_unix_sockets(read: SettingsReader) -> UnixSockets:
 
 
 def _resolve_id(key: str, text: str) -> int | None:
-    """Return a numeric user or group ID, from a number or a name of this host."""
-    if not text:
+    """Return a numeric user or group ID, from a number or a name of this host; None leaves it unchanged."""
+    if text in ("", "-1"):
         return None
     if text.isascii() and text.isdigit() and len(text) <= 10:
         return int(text)

@@ -146,3 +146,20 @@ def test_a_stored_service_may_have_any_file_name_and_no_weights(lab):
     assert client.get("agent/service/web")["Weights"] == {"Passing": 1, "Warning": 1}
     client.put("agent/service/deregister/web")
     assert not list(folder.iterdir())
+
+
+def test_a_pipe_as_pid_file_does_not_prevent_the_end(lab, tmp_path):
+    os.mkfifo(path := tmp_path / "pid")
+    with open(path, "r+b", buffering=0):
+        assert wait_for_api(lab.launch(pid_file=str(path))).stop() != -signal.SIGKILL
+
+
+def test_minus_one_keeps_the_owner_of_sockets(server, tmp_path):
+    (path := tmp_path / "sockets.json").write_text(json.dumps({"unix_sockets": {"user": "-1", "group": "-1"}}))
+    assert server.cli("validate", str(server.config), str(path)).returncode == 0
+
+
+def test_only_scripts_count_as_monitors(lab):
+    checks = [{"name": "script", "args": ["true"], "interval": "1h"}, {"name": "alias", "alias_service": "web"}]
+    agent = wait_for_api(lab.launch(enable_local_script_checks=True, checks=checks))
+    assert agent.get("agent/self")["Stats"]["agent"]["check_monitors"] == "1"

@@ -39,8 +39,8 @@ def export(flags: Flags) -> int:
             break
     else:
         return fail("The exported services were modified concurrently. Try again, in the primary datacenter")
-    to = [f'cluster peers "{",".join(peers)}"'] if peers else []
-    to += [f'partitions "{",".join(partitions)}"'] if partitions else []
+    to = [f"cluster peers {go_quote(','.join(peers))}"] if peers else []
+    to += [f"partitions {go_quote(','.join(partitions))}"] if partitions else []
     print(f"Successfully exported service {go_quote(name)} to {' and to '.join(to)}")
     _warn_of_overridden(entry.get("Services") or [], services)
     return 0
