@@ -383,6 +383,8 @@ class Registrations:
         for service_id, (service, token) in change.services.items():
             self._put_service(service, token, change.identities.get(service_id))
         for check, definition, token in change.checks.values():
+            if not change.from_files and owner_key(check) in change.services:
+                self._critical_since.pop(check_key(check), None)  # Like a new service, it has not failed yet.
             if definition is None:
                 self.local.put_check(check, None, token)
             else:

@@ -602,5 +602,8 @@ async def test_a_repeated_registration_restarts_the_time_until_reaping() -> None
     due = time.monotonic() + 60
     assert agent.find_reapable(due) == ids("web")
     await register(agent, Name="web", Check=check)
+    assert agent.find_reapable(due + 1000) == set()
+    agent.update_ttl_check(ScopedID("web"), "critical", "")
     assert agent.find_reapable(due) == set()
+    assert agent.find_reapable(due + 1000) == ids("web")
     await agent.checks.close()
