@@ -261,3 +261,9 @@ def test_the_metrics_backend_gets_any_query_and_the_address_of_the_client(server
     assert server.send("GET", f"{METRICS}?query=%FF", headers={"X-Forwarded-For": "127.0.0.5"}).status == 200
     assert backend.requests[-1].path.endswith("?query=%FF")
     assert backend.requests[-1].headers["X-Forwarded-For"] == "127.0.0.5, 127.0.0.1"
+
+
+def test_the_metrics_proxy_keeps_punctuation_and_drops_the_headers_of_a_connection(server, backend):
+    assert server.send("GET", f"{METRICS}/a:b,c", headers={"Connection": "x-hop", "X-Hop": "1"}).status == 200
+    assert backend.requests[-1].path == "/api/v1/query/a:b,c"
+    assert "X-Hop" not in backend.requests[-1].headers

@@ -2,7 +2,7 @@
 
 import asyncio
 import posixpath
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import AsyncExitStack
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -40,7 +40,7 @@ def proxied_url(proxy: MetricsProxy, rest: str) -> str | None:
         return None
     if proxy.path_allowlist and path not in proxy.path_allowlist:
         return None
-    return f"{base.scheme}://{base.netloc}{quote(path, errors='surrogateescape')}"
+    return f"{base.scheme}://{base.netloc}{quote(path, '/$&+,:=@', errors='surrogateescape')}"
 
 
 @route(
@@ -71,8 +71,7 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
     if url is None:
         return ApiResponse(b"", 403)
     pairs = [(name, value) for name, values in request.params.items() for value in values if name != "token"]
-    dropped = _DROPPED_HEADERS | _AGENT_HEADERS | {name.lower() for name, _ in proxy.add_headers}
-    headers = [(name, value) for name, value in request.headers.items() if name.lower() not in dropped]
+    headers = _drop_headers(request.headers.items(), *_AGENT_HEADERS, *(name for name, _ in proxy.add_headers))
     url += f"?{urlencode(pairs, errors='surrogateescape')}" if pairs else ""
     backend_request = Request("GET", url, _with_client([*headers, *proxy.add_headers], request.remote))
     backend = AsyncExitStack()
@@ -82,6 +81,13 @@ async def metrics_proxy(request: ApiRequest) -> ApiResponse:
     except (ExchangeError, TimeoutError):
         return ApiResponse(b"", 502)
     return _forward_response(backend, response)
+
+
+def _drop_headers(headers: Collection[tuple[str, str]], *names: str) -> list[tuple[str, str]]:
+    """Return the headers except the named ones, and those that concern only one connection."""
+    hop_by_hop = [item for name, value in headers if name.lower() == "connection" for item in value.split(",")]
+    dropped = _DROPPED_HEADERS | {name.strip().lower() for name in (*names, *hop_by_hop)}
+    return [(name, value) for name, value in headers if name.lower() not in dropped]
 
 
 def _with_client(headers: list[tuple[str, str]], address: str) -> list[tuple[str, str]]:
@@ -96,9 +102,8 @@ def _with_client(headers: list[tuple[str, str]], address: str) -> list[tuple[str
 def _forward_response(backend: AsyncExitStack, response: Response) -> ApiResponse:
     """Return the backend's response as a stream."""
     headers: dict[str, str] = {}
-    for name, value in response.head.headers:
-        if name.lower() not in _DROPPED_HEADERS and name.lower() != "content-type":
-            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    for name, value in _drop_headers(response.head.headers, "content-type"):
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
 
     async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
         try:
