@@ -135,7 +135,7 @@ class Agent:
         self.namespaces = NamespaceSwitch(self.delegate)
         self.namespace_tracker = NamespaceTracker(self.delegate, config.datacenter, data.path)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
-        self.tls_manager = TlsManager(lambda: self.config, self.security, self._on_credentials_change)
+        self.tls_manager = TlsManager(lambda: self.config, self.security, self._on_credentials_change, self.tasks)
         self.certificate = self._create_certificate(auto_config) if config.auto_encrypt.tls else None
         self.access = self._create_access()
         self.login_codes = LoginCodes()

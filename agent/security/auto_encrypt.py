@@ -21,6 +21,7 @@ from agent.security.tls_contexts import (
     NO_CREDENTIALS,
     AutoTlsCredentials,
     auto_tls_context,
+    grpc_context,
     https_context,
     rpc_rules,
 )
@@ -262,24 +263,44 @@ class TlsManager:
     """
 
     def __init__(
-        self, config: Callable[[], Config], security: Security, use_https: Callable[[ssl.SSLContext | None], None]
+        self,
+        config: Callable[[], Config],
+        security: Security,
+        use_https: Callable[[ssl.SSLContext | None], None],
+        tasks: Tasks,
     ) -> None:
         self._config = config
         self._security = security
         self._use_https = use_https
+        self._tasks = tasks
+        self._retry: asyncio.Task[None] | None = None
         self.credentials = NO_CREDENTIALS
 
     def update(self, given: AutoTlsCredentials) -> None:
-        """Replace the certificate or the CAs."""
+        """Replace the certificate or the CAs; while the agent's own TLS files are unusable, keep trying."""
+        if self._retry is not None:
+            self._retry.cancel()
+        self._retry = None if self._apply(given) else self._tasks.run("applying certificates", self._apply_later(given))
+
+    async def _apply_later(self, given: AutoTlsCredentials) -> None:
+        backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
+        while True:
+            await asyncio.sleep(backoff.next_delay())
+            if self._apply(given):
+                return
+
+    def _apply(self, given: AutoTlsCredentials) -> bool:
         config = self._config()
         try:
             rules, https = rpc_rules(config, given), https_context(config, given)
+            grpc_context(config, given)  # `use_https` needs its files too.
         except (ConfigError, ssl.SSLError, OSError) as error:
             log.error("cannot use the certificate from the servers: error=%s", error)
-            return
+            return False
         self.credentials = given
         self._security.rules = rules
         self._use_https(https)
+        return True
 
 
 async def follow_roots(caller: Caller, datacenter: str, take: OnCredentials) -> None:

@@ -87,3 +87,20 @@ def test_a_reload_with_a_missing_grpc_certificate_changes_nothing(lictor_only, l
     agent.configure(tls={"grpc": {"cert_file": "missing", "key_file": "missing"}}, services=[{"name": "web"}])
     assert "tls.grpc.cert_file" in agent.send("PUT", "agent/reload").text
     assert not agent.get("agent/services")
+
+
+def test_a_certificate_that_is_renewed_while_a_file_is_missing_is_not_lost(shared_lab, server, authority, tmp_path):
+    ca_file = Path(shutil.copy(authority.ca, tmp_path))
+    client = shared_lab.start_client(
+        server,
+        auto_encrypt={"tls": True},
+        tls={"internal_rpc": {"ca_file": str(ca_file)}},
+        ports={"server": server.ports["server"], "https": free_ports(1)[0]},
+    )
+    first = fetch_certificate(client, "https")
+    ca_file.unlink()
+    key = {"PrivateKeyType": "ec", "PrivateKeyBits": 384}
+    server.put("connect/ca/configuration", {"Provider": "consul", "Config": key})
+    client.until(lambda: "renewed the agent's" in client.log.read_text() or fetch_certificate(client, "https") != first)
+    shutil.copy(authority.ca, ca_file)
+    client.until(lambda: fetch_certificate(client, "https") != first)
