@@ -377,8 +377,8 @@ class ApiRequest:
             except DurationError:
                 raise HttpError(400, "Invalid wait time") from None
         if self.param("index"):
-            value = self.param("index")
-            if not (value.isascii() and value.isdigit() and int(value) < 1 << 64):
+            value = self.param("index").lstrip("0") or "0"
+            if not (value.isascii() and value.isdigit() and len(value) <= 20 and int(value) < 1 << 64):
                 raise HttpError(400, "Invalid index")
             options["min_query_index"] = int(value)
         return options

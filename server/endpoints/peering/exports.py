@@ -76,9 +76,7 @@ def list_exports(
     def find_services(namespace: Stored) -> list[ServiceRef]:
         services, changed = _list_services(store, "", within if namespace == ANY_NAMESPACE else namespace, watch)
         indexes.append(changed)
-        return [
-            service for service in services if not (service.namespace and _is_being_deleted(store, service.namespace))
-        ]
+        return [service for service in services if _matches_wildcard(store, service)]
 
     exports = resolve_exports(entry, find_services, peer)
     return exports, max(indexes)
@@ -100,6 +98,14 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
             if target.service == service:
                 peers |= calling_peers(exports, alias, target)
     return peers, max(index, entries.index_in(*visited))
+
+
+def _matches_wildcard(store: Store, service: ServiceRef) -> bool:
+    """Return whether `*` exports a name of the catalog: not that of proxies or gateways, which peers never see."""
+    if service.namespace and _is_being_deleted(store, service.namespace):
+        return False
+    catalog = store.catalog.within(service.namespace)
+    return catalog.has_instances("", service.name) or catalog.is_in_mesh(service.name)
 
 
 def _is_being_deleted(store: Store, namespace: Stored) -> bool:

@@ -94,3 +94,17 @@ def test_hidden_services_of_a_gateway_are_reported(server):
     token = server.create_token('service "exit" { policy = "read" }')
     response = server.send("GET", "internal/ui/gateway-services-nodes/exit", token=token)
     assert (response.text, response.headers["X-Consul-Results-Filtered-By-ACLs"]) == ("[]", "true")
+
+
+def test_a_wildcard_exports_neither_proxies_nor_gateways(importer):
+    register(importer, "Shop")
+    register_proxy(importer, "Shop")
+    register(importer, "door", Kind="ingress-gateway")
+    importer.write_entry("exported-services", "default", Services=[{"Name": "*", "Consumers": [{"Peer": "far"}]}])
+    names = {row["Name"] for row in importer.get("internal/ui/exported-services?peer=far")}
+    assert names & {"Shop", "Shop-proxy", "door"} == {"Shop"}
+
+
+@pytest.mark.parametrize(("digit", "status"), [("0", 200), ("9", 400)])
+def test_a_very_long_index_is_no_internal_error(server, digit, status):
+    assert server.send("GET", f"internal/ui/nodes?index={digit * 5000}").status == status
