@@ -6,8 +6,6 @@ import sys
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 
-"""The oldest and the newest supported protocol between agents; the oldest is used."""
-
 
 def validate(flags: Flags) -> int:
     """Validate configuration files."""
