@@ -43,7 +43,8 @@ def test_a_denied_service_is_not_exposed(lictor_only, server):
     assert server.send("GET", "config/ingress-gateway/door").status == 404
 
 
-def test_the_default_protocol_ignores_case(server):
+def test_the_default_protocol_ignores_case(lab):
+    server = lab.start_server()
     server.write_entry("proxy-defaults", "global", Config={"protocol": "HTTP"})
     server.write_entry("service-splitter", "upper", Splits=[{"Weight": 100}])
     assert server.get("discovery-chain/upper")["Chain"]["Protocol"] == "http"
