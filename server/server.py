@@ -130,6 +130,7 @@ class Server(GossipPools):
         self.limits = config.limits
         self.connect_enabled = config.connect_enabled
         self.peering_enabled = config.peering_enabled and config.connect_enabled
+        self.ended_peer_streams: dict[str, StreamStatus] = {}
         self.peer_streams: dict[str, StreamStatus] = {}
         self.peer_port = PeerPort()
         self.traffic = TrafficKeeper(self, config.traffic_bytes) if config.traffic_bytes else None

@@ -80,6 +80,7 @@ class PeerStreams:
             for stream in list(self._accepted.values()):
                 stream.call.finish(Code.UNAVAILABLE, "this server is no longer the leader")
             context.peer_streams.clear()
+            context.ended_peer_streams.clear()
 
     async def _reconcile(self, tasks: asyncio.TaskGroup) -> None:
         """Start and stop streams according to the peerings."""
@@ -87,6 +88,8 @@ class PeerStreams:
         while True:
             store, watch = context.fsm.store, Watch()
             rows = {row.id: row for row in store.peerings.list_all(watch)[0]}
+            for peering_id in context.ended_peer_streams.keys() - rows:
+                del context.ended_peer_streams[peering_id]
             active = {row.id for row in rows.values() if row.state not in (DELETING, TERMINATED)}
             for peering_id, (secrets, task) in list(self._dial_tasks.items()):
                 if peering_id not in active or secrets != store.peerings.secrets.get(peering_id):  # By a new token.
@@ -160,7 +163,7 @@ class PeerStreams:
                     log.exception("the stream with a peer failed: peer=%s", row.name)
                     problems.append(f"{address}: {type(error).__name__}")
                 finally:
-                    context.peer_streams.pop(peering_id, None)
+                    self._record_end(peering_id)
             was_stable = asyncio.get_running_loop().time() - started > MAX_PAUSE
             failures = 0 if was_stable else failures + 1
             level = logging.WARNING if was_stable or failures == 1 else logging.DEBUG
@@ -260,7 +263,11 @@ class PeerStreams:
                 self._mark_terminated(row.id)
             if self._accepted.get(row.id) is stream:
                 del self._accepted[row.id]
-                self._context.peer_streams.pop(row.id, None)
+                self._record_end(row.id)
+
+    def _record_end(self, peering_id: str) -> None:
+        if (status := self._context.peer_streams.pop(peering_id, None)) is not None:
+            self._context.ended_peer_streams[peering_id] = status
 
 
 def client_address(stream: "_InboundStream") -> str:

@@ -191,6 +191,10 @@ class Context(Protocol):
         """The traffic statistics; None if they are switched off."""
 
     @property
+    def ended_peer_streams(self) -> MutableMapping[str, StreamStatus]:
+        """The last status of each stream that has ended during this leadership, by peering ID."""
+
+    @property
     def peer_streams(self) -> MutableMapping[str, StreamStatus]:
         """The status of the streams with peers, by the IDs of the peerings; filled while this server leads."""
 

@@ -119,6 +119,7 @@ def with_stream_status(context: Context, row: Peering, watch: Watch | None) -> P
     state = row.state
     if state == ACTIVE and status is None and context.raft.is_leader:
         state = FAILING
+    status = status or context.ended_peer_streams.get(row.id)
     if watch is not None:
         watch.track(topics.TRUST_BUNDLES)
     bundle = context.fsm.store.peerings.bundles.get(row.name)

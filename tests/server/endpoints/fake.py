@@ -132,6 +132,7 @@ class FakeServer:
         self.node_name = "node1"
         self.limits = Limits(hold_timeout=0.2)
         self.connect_enabled = self.peering_enabled = True
+        self.ended_peer_streams: dict[str, StreamStatus] = {}
         self.peer_streams: dict[str, StreamStatus] = {}
         self.peer_port = PeerPort()
         self.request_limits = RequestLimits()

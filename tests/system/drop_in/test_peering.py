@@ -1,5 +1,7 @@
 """Which instances a peer's calls to exported TCP services reach."""
 
+import signal
+
 import pytest
 
 from tests.support.mesh import Mesh, Service, ask
@@ -109,3 +111,15 @@ def test_the_servers_are_never_exported(importer):
     imported = until(lambda: importer.get("peering/far")["StreamStatus"]["ImportedServices"])
     assert "db" in imported
     assert "consul" not in imported
+
+
+def test_a_disconnected_peering_keeps_its_last_status(lab):
+    exporter, importer = lab.start_server(datacenter="east"), lab.start_server(datacenter="west")
+    establish_peering(importer, exporter)
+    exporter.put("agent/service/register", {"Name": "web"})
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "west"}]}])
+    importer.until(lambda: importer.get("peering/east")["StreamStatus"]["ImportedServices"])
+    exporter.stop(signal.SIGKILL)
+    importer.until(lambda: importer.get("peering/east")["State"] == "FAILING")
+    status = importer.get("peering/east")["StreamStatus"]
+    assert status["ImportedServices"] == ["web"] and status["LastReceive"]
