@@ -19,6 +19,7 @@ from model.errors import (
     AccessDenied,
     ClusterUnavailable,
     NotReadyForConsistentReads,
+    QueryNotFound,
     RateLimited,
     RpcError,
     UnknownMethod,
@@ -240,6 +241,8 @@ class Composer:
         """Return whether a failed query is no longer awaited. A proxy must lose nothing because servers are away."""
         if isinstance(source.error, AccessDenied):
             return follower.token is not None  # Otherwise it is about another proxy's token.
+        if isinstance(source.error, QueryNotFound):
+            return True
         servers_unavailable = not isinstance(source.error, RpcError) or isinstance(source.error, _AVAILABILITY_ERRORS)
         if servers_unavailable and getattr(dependency, "datacenter", "") == self._datacenter:
             return False

@@ -211,6 +211,17 @@ async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest
     agent.snapshots.close()
 
 
+async def test_a_missing_prepared_query_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(composer, "REPLY_TIMEOUT", 3600)
+    agent = Agent()
+    upstream = {"DestinationType": "prepared_query", "DestinationName": "missing", "LocalBindPort": 80}
+    await agent.put("client", "10.0.0.1", Upstreams=[upstream])
+    with agent.snapshots.track(ScopedID("client-sidecar-proxy")) as kept:
+        assert await kept.wait(0, 60) and kept.snapshot is not None
+        assert "Query not found" in kept.snapshot.problems[0]
+    agent.snapshots.close()
+
+
 async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: pytest.MonkeyPatch) -> None:
     agent, goes_on, made = Agent(), threading.Event(), list[Snapshot]()
 
