@@ -102,7 +102,7 @@ def require_peering(context: Context) -> None:
 
 def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) -> None:
     """Raise RpcError unless the name and the metadata of a peering are valid."""
-    if partition not in ("", DEFAULT_PARTITION):
+    if partition.lower() not in ("", DEFAULT_PARTITION):
         raise RpcError("Partitions are a Consul Enterprise feature")
     if not _NAME.fullmatch(name):
         raise RpcError(

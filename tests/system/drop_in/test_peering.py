@@ -123,3 +123,8 @@ def test_a_disconnected_peering_keeps_its_last_status(lab):
     importer.until(lambda: importer.get("peering/east")["State"] == "FAILING")
     status = importer.get("peering/east")["StreamStatus"]
     assert status["ImportedServices"] == ["web"] and status["LastReceive"]
+
+
+def test_the_default_partition_may_have_any_case(importer):
+    assert importer.call("POST", "peering/token", {"PeerName": "cased", "Partition": "Default"})["PeeringToken"]
+    importer.call("DELETE", "peering/cased")
