@@ -171,7 +171,9 @@ class Registrations:
         for service_id, token in tokens.items():
             # Consul's agents do not store the default checks of sidecars: they create them at each start.
             service = self.local.services[service_id]
-            if service.locally_registered_as_sidecar and not self.local.checks_of(service_id):
+            if not service.locally_registered_as_sidecar:
+                continue
+            if all(check.check_id.startswith(SERVICE_MAINTENANCE) for check in self.local.checks_of(service_id)):
                 for check, definition in create_checks(
                     service, default_sidecar_checks(service), self._config.node_name, False
                 ):

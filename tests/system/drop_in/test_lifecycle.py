@@ -163,3 +163,13 @@ def test_only_scripts_count_as_monitors(lab):
     checks = [{"name": "script", "args": ["true"], "interval": "1h"}, {"name": "alias", "alias_service": "web"}]
     agent = wait_for_api(lab.launch(enable_local_script_checks=True, checks=checks))
     assert agent.get("agent/self")["Stats"]["agent"]["check_monitors"] == "1"
+
+
+def test_a_sidecar_in_maintenance_gets_its_default_checks_at_a_start(lab):
+    server = lab.start_server()
+    server.put("agent/service/register", {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}})
+    for file in Path(server.settings["data_dir"], "checks").iterdir():  # Consul removes them at a reload.
+        file.unlink()
+    server.put("agent/service/maintenance/web-sidecar-proxy?enable=true")
+    server.restart()
+    assert {"service:web-sidecar-proxy:1", "service:web-sidecar-proxy:2"} < server.get("agent/checks").keys()
