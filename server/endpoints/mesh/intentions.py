@@ -171,6 +171,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         intentions, index = logic.intentions_of(entries), store.config_entries.index_in(wanted[1].namespace)
         if not _can_read_sides(authz, *wanted):
             raise PermissionDenied()
+        wanted = wanted[0], _as_stored(store, wanted[1]), wanted[2]
         matches = [
             intention
             for intention in intentions
@@ -307,6 +308,9 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     is_by_id = args.op in ("update", "delete") and bool(intention.id)
     if intention.destination_name or not is_by_id:
         _require_write(authz, destination)
+        destination = _as_stored(store, destination)
+        _require_write(authz, destination)  # Rules distinguish the two spellings.
+        intention = msgspec.structs.replace(intention, destination_name=destination.name)
     if args.op in ("create", "upsert"):
         require_destination(store, authz.within(destination.namespace), destination)
         if destination.namespace != ANY_NAMESPACE:
@@ -327,6 +331,13 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     request = IntentionRequest(op=args.op, datacenter=args.datacenter or context.datacenter, mutation=mutation)
     await change_intention(context, request)
     return mutation.value.legacy_id if mutation.value is not None else ""
+
+
+def _as_stored(store: Store, destination: ServiceRef) -> ServiceRef:
+    """Return a destination as its only entry spells it. A second entry would hide the denials of the first."""
+    entries = store.config_entries.intentions_to((destination.name,), None, destination.namespace)
+    names = [entry.name for entry in entries if entry.name != logic.WILDCARD]
+    return ServiceRef(names[0], destination.namespace) if len(names) == 1 else destination
 
 
 # The mutation that each operation writes to the log. It changes the entry that exists when the log is applied

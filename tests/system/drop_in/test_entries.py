@@ -108,3 +108,11 @@ def test_a_used_token_is_forbidden(server, lab):
     server.until(lambda: server.get("peering/dc2").get("PeerCAPems"))
     response = dialer.send("POST", "peering/establish", body)
     assert response.status == 403 and "a new peering token must be generated" in response.text
+
+
+def test_writes_of_intentions_ignore_the_case_of_the_destination(server):
+    for source, destination in (("first", "cased"), ("second", "CASED")):
+        server.put(f"{INTENTIONS}/exact?source={source}&destination={destination}", {"Action": "deny"})
+    assert server.get(f"{INTENTIONS}/exact?source=second&destination=CASED")["Action"] == "deny"
+    server.call("DELETE", f"{INTENTIONS}/exact?source=first&destination=Cased")
+    assert [source["Name"] for source in server.get("config/service-intentions/cased")["Sources"]] == ["second"]
