@@ -148,6 +148,8 @@ def find_unwise_settings(config: Config) -> list[str]:
             f'Node name "{config.node_name}" will not be discoverable via DNS due to it being too long. '
             "Valid lengths are between 1 and 63 bytes."
         )
+    if config.server and config.rpc_limit.rate:
+        messages.append("limits.rpc_rate has no effect on a server; use limits.request_limits")
     if not re.fullmatch(r"[a-z0-9_-]*", config.primary_datacenter):
         messages.append(f'primary_datacenter: no datacenter can have the name "{config.primary_datacenter}"')
     if not config.domain:

@@ -25,6 +25,7 @@ def load_warnings(*words: str) -> str:
         ("ports { sidecar_min_port = 30000 }", "no port can be assigned"),
         ('connect { ca_config { leaf_cert_ttl = "1s" } }', "a new cluster cannot start"),
         ('primary_datacenter = "a.b"', "no datacenter can have the name"),
+        ("server = true limits { rpc_rate = 5 }", "no effect on a server"),
         ('alt_domain = "service.consul"', "ambiguous"),
         ('domain = "."', "answers no DNS queries"),
         ('service { name = "a" port = 1 connect { sidecar_service { proxy { mode = "x" } } } }', "proxy.mode must"),

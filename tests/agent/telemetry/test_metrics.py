@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import math
 import os
 import signal
@@ -293,7 +294,7 @@ async def test_a_receiver_is_found_at_any_address_of_localhost_and_its_loss_is_l
         try:
             assert b"|g" in await asyncio.to_thread(receiver.recv, 65536)
             receiver.close()
-            await until_async(lambda: any(record.levelname == "WARNING" for record in caplog.records))
+            await until_async(lambda: any(record.levelno == logging.WARNING for record in caplog.records))
         finally:
             await telemetry.stop()
 
