@@ -1,4 +1,4 @@
-"""The results of watches in the form of Consul's Go client, whose order of fields handlers with `grep` rely on."""
+"""The results of watches in the form of Consul's Go client, because handlers may rely on its order of fields."""
 
 from typing import Any
 
