@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from eventloop.watchdog import WATCHDOG, WORK, Stall
+from eventloop.watchdog import STALL_THRESHOLD, WATCHDOG, WORK, Stall
 from model.go import durations
 
 
@@ -41,7 +41,7 @@ async def test_the_function_that_blocks_the_loop_is_named(watched: list[Stall]) 
     while not watched:
         assert time.monotonic() < deadline
         await asyncio.sleep(0.001)
-    assert watched[0].milliseconds >= 100
+    assert watched[0].milliseconds >= STALL_THRESHOLD * 1000
     assert watched[0].culprit == "GET /v1/kv/"
     assert "test_watchdog.busy" in watched[0].stack
 
