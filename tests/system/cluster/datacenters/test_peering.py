@@ -127,7 +127,7 @@ def test_a_new_token_replaces_the_stream_and_a_used_one_changes_nothing(pair: tu
     for _ in range(2):
         used = connect(east, west)
         west.until(lambda: west.state("east") == "ACTIVE")
-    assert west.request("POST", "/v1/peering/establish", {"PeerName": "east", "PeeringToken": used})[0] == 503
+    assert west.request("POST", "/v1/peering/establish", {"PeerName": "east", "PeeringToken": used})[0] == 403
     assert west.state("east") == "ACTIVE"
 
 
