@@ -281,7 +281,7 @@ async def mesh_gateways(request: ApiRequest) -> ApiResponse:
 @route(
     "GET",
     "/v1/internal/federation-state/",
-    Operation("{datacenter}", READ, answer=dict[str, Any], statuses={404: "The datacenter is unknown."}),
+    Operation("{datacenter}", READ, answer=dict[str, Any], statuses={404: NoBody("The datacenter is unknown.")}),
     prefix=True,
 )
 async def federation_state(request: ApiRequest) -> ApiResponse:
