@@ -330,7 +330,8 @@ async def _join(agent: Agent, plan: Plan, join: Join, on_join: Callable[[], None
     on_join()
     agent.remember_servers()
     delegate, datacenter = agent.delegate, agent.config.datacenter
-    if plan.pool == "WAN":
+    if plan.pool == "WAN" and agent.server is not None and (wan := agent.server.wan) is not None:
+        plan = plan._replace(is_wanted=lambda: not wan.is_separated)
         await stay_joined(plan, join, lambda: has_servers(delegate.wan_members(), {datacenter}))
     elif agent.server is None:  # Other agents join the servers, and a single server must not move to another cluster.
         await stay_joined(plan, join, lambda: has_servers(delegate.gossip.servers()), on_failure)

@@ -95,6 +95,8 @@ class MemberEvent:
 
     kind: EventKind
     member: Member
+    is_forced: bool = False
+    """Whether another member has declared that this one has left, as `force-leave` does."""
 
 
 @dataclass(frozen=True)

@@ -68,6 +68,8 @@ class WanPool:
         self.gossip.on_event(self._on_gossip_event)
         self._wake = asyncio.Event()
         self._tasks = Tasks(log)
+        self.is_separated = False
+        """Whether `force-leave` has removed the last server of the other datacenters, and none has joined since."""
 
     async def start(self) -> int:
         """Join the pool; return the port. Raises OSError when it is in use."""
@@ -135,6 +137,15 @@ class WanPool:
         if isinstance(event, MemberEvent):
             member = event.member
             log.info("serf wan: %s: %s %s", event.kind.value, member.name, member.address)
+            if self._is_remote(member) and event.kind is EventKind.JOIN:
+                self.is_separated = False
+            elif self._is_remote(member) and event.is_forced:
+                others = filter(self._is_remote, self.gossip.members())
+                self.is_separated = all(other.status is Status.LEFT for other in others)
+
+    def _is_remote(self, member: Member) -> bool:
+        server = parse_server(member)
+        return server is not None and server.datacenter != self._config.datacenter
 
     # Joining the other servers of this datacenter to it
 

@@ -36,6 +36,8 @@ class Plan(NamedTuple):
     addresses: list[str]
     interval: float
     attempts: int
+    is_wanted: Callable[[], bool] = lambda: True
+    """Asked before each attempt."""
 
 
 def create_join_plans(config: Config) -> tuple[Plan, Plan]:
@@ -75,7 +77,7 @@ async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = 
     `on_failure` is called with the reason for each failure, and finally with "".
     """
     intervals, pauses = 0, retry_delays(max(plan.interval, MIN_INTERVAL))
-    while plan.addresses:
+    while plan.addresses and plan.is_wanted():
         try:
             joined = await join(await _resolve_addresses(plan))
             on_failure("")
@@ -106,7 +108,7 @@ async def stay_joined(
     """Rejoin whenever the pool has no live server: all may have been replaced by new ones that know no agents."""
     while plan.addresses:
         await asyncio.sleep(max(plan.interval, MIN_INTERVAL))
-        if not has_servers():
+        if not has_servers() and plan.is_wanted():
             log.info("no server is responding, joining again: cluster=%s", plan.pool)
             await join_pool(plan._replace(attempts=0), join, on_failure)
 

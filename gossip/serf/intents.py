@@ -62,7 +62,8 @@ class Serf:
         entry.status, entry.since = Status.LEFT if left else Status.FAILED, pool.now
         member = pool.member(node)
         entry.reconnect_timeout = _parse_timeout(member.tags.get(RECONNECT_TIMEOUT_TAG, ""))
-        pool.outbox.append(MemberEvent(EventKind.LEAVE if left else EventKind.FAILED, member))
+        is_forced = left and node.state is not State.LEFT
+        pool.outbox.append(MemberEvent(EventKind.LEAVE if left else EventKind.FAILED, member, is_forced))
 
     # Intents
 
@@ -95,9 +96,9 @@ class Serf:
             entry.status = Status.LEAVING
         elif entry.status is Status.FAILED:
             entry.status, entry.since = Status.LEFT, pool.now
-            pool.outbox.append(MemberEvent(EventKind.LEAVE, pool.member(pool.nodes[name])))
+            pool.outbox.append(MemberEvent(EventKind.LEAVE, pool.member(pool.nodes[name]), is_forced=True))
         if prune and entry.status in (Status.LEFT, Status.FAILED):
-            self._remove_member(name)
+            self._remove_member(name, is_forced=True)
         elif prune:  # It may be alive and refute this, and the intent must reach all members before removal.
             self._prune_at[name] = pool.now + BROADCAST_TIMEOUT + pool.timing.propagate_delay
         return True
@@ -129,7 +130,7 @@ class Serf:
             if pool.now - entry.since > (entry.reconnect_timeout or limits.get(entry.status, math.inf)):
                 expired.append(name)
         for name in expired:
-            self._remove_member(name)
+            self._remove_member(name, is_forced=name in self._prune_at)
         pool.prune_candidates()
         for name, (_, _, since) in list(self._early_intents.items()):
             if pool.now - since > KEEP_EARLY_INTENT:
@@ -144,11 +145,11 @@ class Serf:
             self._remove_member(name)
         return name is not None
 
-    def _remove_member(self, name: str) -> None:
+    def _remove_member(self, name: str, is_forced: bool = False) -> None:
         pool = self._pool
         node = pool.nodes.get(name)
         if node is not None:
-            pool.outbox.append(MemberEvent(EventKind.REAP, pool.member(node)))
+            pool.outbox.append(MemberEvent(EventKind.REAP, pool.member(node), is_forced))
         pool.remove(name)
         self._joined_as_leaving.discard(name)
         self._prune_at.pop(name, None)

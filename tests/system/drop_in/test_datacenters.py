@@ -2,6 +2,7 @@
 
 import json
 import signal
+import socket
 import time
 import uuid
 
@@ -13,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
 
 ACL = acl_settings({"replication": MANAGEMENT_TOKEN}, enable_token_replication=True)
+ALIVE, FAILED = 1, 4
 EXPORTS = "config/exported-services/default"
 
 
@@ -179,3 +181,22 @@ def test_a_federation_state_outlives_its_gateways(primary):
     primary.put("catalog/deregister", {"Node": "edge"})
     primary.until(lambda: "MeshGateways" not in read_state())
     assert primary.send("GET", "internal/federation-state/unknown")[:2] == (404, "")
+
+
+@pytest.mark.parametrize("options", ["wan=1", "wan=1&prune"])
+def test_a_datacenter_that_was_removed_is_not_joined_again(lab, options):
+    def list_statuses():
+        return [member["Status"] for member in near.get("agent/members?wan=1") if member["Name"] == "far.dc2"]
+
+    gossip = {"probe_interval": "200ms", "probe_timeout": "100ms", "suspicion_mult": 2}
+    far = lab.start_server(datacenter="dc2", node_name="far")
+    near = lab.start_server(retry_join_wan=[far.address("serf_wan")], retry_interval_wan="100ms", gossip_wan=gossip)
+    near.until(lambda: list_statuses() == [ALIVE])
+    far.stop(signal.SIGKILL)
+    near.until(lambda: list_statuses() == [FAILED])
+    near.put(f"agent/force-leave/far.dc2?{options}")
+    with socket.create_server(("127.0.0.1", far.ports["serf_wan"])) as listener:
+        listener.settimeout(2)
+        with pytest.raises(TimeoutError):
+            for _ in range(2):  # An attempt may have been under way.
+                listener.accept()[0].close()
