@@ -11,8 +11,11 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
+import msgspec
+
 from connect_proxy import identity
 from connect_proxy.access import CallerIdentity, is_allowed
+from connect_proxy.bind_address import find_own_address
 from connect_proxy.channels import SocketChannel
 from connect_proxy.clusters import ProxyState
 from connect_proxy.inbound_tls import InboundTls
@@ -90,12 +93,12 @@ class ProxyListener:
             (chain for chain in self.listener.chains if caller.protocol in chain.protocols), self._default_chain
         )
 
-    def open(self, inherited: socket.socket | None = None) -> int:
-        """Listen, with the socket inherited from another process if there is one. Returns the port.
+    def open(self, listening: socket.socket | None = None) -> int:
+        """Listen, with the given socket if there is one, such as that of another process. Returns the port.
 
         Raises OSError when it is in use.
         """
-        self.socket = inherited if inherited is not None else _open_socket(self.listener)
+        self.socket = listening if listening is not None else _open_socket(self.listener)
         self.socket.setblocking(False)
         self._resume_accepting()
         name = self.socket.getsockname()
@@ -376,7 +379,9 @@ class Listeners:
                 log.warning("the configuration is incomplete: %s", problem)
         self._problems = snapshot.problems
         current = {(item.address, item.port): item for item in snapshot.listeners if _can_serve(item)}
-        for key in [key for key in self._open if key not in current]:
+        for key, opened in list(self._open.items()):
+            if key in current and current[key].host_name == opened.listener.host_name:
+                continue
             removed = self._open.pop(key)
             removed.stop_accepting()
             self._retired.append(removed)
@@ -407,8 +412,11 @@ class Listeners:
 
     async def _start(self, key: ListenAddress, listener: Listener) -> None:
         opened = ProxyListener(self.state, listener)
+        listening = self._inherited.pop(key, None)
         try:
-            self.ports[listener.name] = opened.open(self._inherited.pop(key, None))
+            if listening is None and listener.host_name and (address := await find_own_address(listener.host_name)):
+                listening = _open_socket(msgspec.structs.replace(listener, address=address, is_dual_stack=False))
+            self.ports[listener.name] = opened.open(listening)
         except OSError as error:
             if listener.direction == "inbound":
                 raise  # Without it the service is unreachable.

@@ -21,7 +21,7 @@ from mesh.snapshot.authorization import OTHER_PORT, compose_authorization, for_p
 from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import is_ip_address
+from mesh.snapshot.endpoints import is_address, is_ip_address
 from mesh.snapshot.parts import (
     AppProtocol,
     Cluster,
@@ -39,6 +39,7 @@ from mesh.snapshot.policies.federation import add_federated_domains
 from mesh.snapshot.policies.plain_callers import checking_plain_proxy
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
+from model.go.ip import is_unspecified
 
 CUSTOM_LISTENER = "envoy_public_listener_json"
 _LOCALHOST = "127.0.0.1"
@@ -101,7 +102,15 @@ def compose_listener(draft: Draft, chains: Sequence[FilterChain], is_redirected:
         tuple(chains),
         redirected=is_redirected,
         balance_connections=bool(draft.settings.choice("balance_inbound_connections", (EXACT_BALANCE,))),
+        host_name=_find_host_name(draft),
     )
+
+
+def _find_host_name(draft: Draft) -> str:
+    """Return the host name that a built-in proxy is registered with, unless it has an address to listen at."""
+    if draft.registration.reads_http or draft.settings.string("bind_address") or not is_unspecified(draft.bind_address):
+        return ""
+    return "" if is_address(draft.service.address) else draft.service.address
 
 
 def compose_ports(

@@ -396,6 +396,8 @@ class Listener(Part, frozen=True):
     """Whether it can have chains for `pods`, which take precedence over all others."""
     tls_ports: tuple[int, ...] = ()
     """The original ports of all calls with TLS, if known. Chains without TLS then come and go without closing those."""
+    host_name: str = ""
+    """For the built-in proxy: if its host has an address with this name, that replaces `address`."""
 
     @property
     def is_transparent(self) -> bool:

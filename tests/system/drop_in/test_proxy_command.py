@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -98,3 +99,15 @@ def test_troubleshoot_knows_queries_and_directly_dialed_services(lab):
         finally:
             process.terminate()
             process.wait()
+
+
+def test_a_proxy_listens_at_the_address_of_its_host_name(lictor_only, server):
+    """To the system's resolver, shortened addresses are names that need no entry anywhere."""
+    port, local = free_ports(2)
+    body = {"Kind": "connect-proxy", "Name": "by-name", "Port": port}
+    body["Proxy"] = {"DestinationServiceName": "hosted", "LocalServicePort": local}
+    with server.running("connect", "proxy", "-proxy-id=by-name"):
+        for own, other in ((5, 6), (6, 5)):
+            server.put("agent/service/register", body | {"Address": f"127.{own}"})
+            server.until(partial(is_open, port, f"127.0.0.{own}"))
+            assert not is_open(port, f"127.0.0.{other}")
