@@ -24,6 +24,8 @@ def bind_unix(path: Path, settings: UnixSockets) -> socket.socket:
         # Clients cannot connect before `listen`, so there is no moment with wider permissions.
         if settings.mode is not None:
             path.chmod(settings.mode)
+        if settings.group is None:
+            _drop_inherited_group(path)
         if settings.user is not None or settings.group is not None:
             os.chown(
                 path,
@@ -34,6 +36,13 @@ def bind_unix(path: Path, settings: UnixSockets) -> socket.socket:
         listener.close()
         raise
     return listener
+
+
+def _drop_inherited_group(path: Path) -> None:
+    """Give a socket the agent's group if a setgid directory has given it another, which that would let connect."""
+    status = path.stat()
+    if status.st_gid != os.getegid() and status.st_mode & stat.S_IWGRP and not status.st_mode & stat.S_IWOTH:
+        os.chown(path, -1, os.getegid())
 
 
 def remove_stale(path: Path) -> None:

@@ -5,6 +5,7 @@ import os
 import resource
 import signal
 import socket
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -173,3 +174,15 @@ def test_a_sidecar_in_maintenance_gets_its_default_checks_at_a_start(lab):
     server.put("agent/service/maintenance/web-sidecar-proxy?enable=true")
     server.restart()
     assert {"service:web-sidecar-proxy:1", "service:web-sidecar-proxy:2"} < server.get("agent/checks").keys()
+
+
+def test_a_socket_does_not_inherit_the_group_of_its_directory(lab):
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            os.chown(folder, -1, next((group for group in os.getgroups() if group != os.getegid()), 1))
+        except OSError:
+            pytest.skip("needs a second group")
+        os.chmod(folder, 0o2770)
+        path = Path(folder, "http.sock")
+        lab.start_server(addresses={"http": f"127.0.0.1 unix://{path}"}, unix_sockets={"mode": "0660"})
+        assert path.stat().st_gid == os.getegid()
