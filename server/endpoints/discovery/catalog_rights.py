@@ -13,6 +13,7 @@ from model.kinds import CRITICAL, SERF_HEALTH
 from model.namespaces import Stored
 from model.structs.catalog import HealthCheck, Node, NodeService, service_names
 from server.endpoints.mesh.code_rights import require_service_code
+from server.endpoints.mesh.permissive_rights import require_service_tls_mode
 from server.query.authorizer import Authorizer, is_foreign
 from server.state.store import Store
 
@@ -72,6 +73,7 @@ def require_service_write(store: Store, authz: Authorizer, node: str, service: N
         if existing is None or name not in service_names(existing.service):
             authz.require("service", "write", catalog.service_spelling(name))
     require_service_code(store, authz, node, service)
+    require_service_tls_mode(store, authz, service, existing.service if existing is not None else None)
     if store.namespaces.enabled and is_from_controller(service):  # Other namespaces believe its addresses.
         cluster_wide = authz.within("")
         if not (cluster_wide.allowed("mesh", "write") or cluster_wide.allowed_every("node", "write")):

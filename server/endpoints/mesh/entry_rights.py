@@ -13,6 +13,7 @@ from mesh.exports import consuming_peers
 from mesh.lookup import WithoutNamespaces
 from mesh.peer_targets import find_peer_target
 from mesh.policies.index import admits_plain_callers
+from mesh.policies.permissive import require_permissive
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
 from model.kinds import EntryKind
@@ -110,8 +111,8 @@ def _require_policy(authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None
 def _require_permissive(store: Store, authz: Authorizer, entry: WorkloadPolicyConfigEntry) -> None:
     """Raise RpcError if a policy admits callers without TLS, unless the mesh allows that or the token could let it."""
     mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")
-    if admits_plain_callers(entry) and not (mesh is not None and mesh.allow_enabling_permissive_mutual_tls):
-        authz.within("").require("mesh", "write")
+    if admits_plain_callers(entry):
+        require_permissive(authz, mesh)
 
 
 def is_own_policy(store: Store, authz: Authorizer, entry: object) -> bool:

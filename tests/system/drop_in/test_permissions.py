@@ -7,6 +7,7 @@ from tests.system.drop_in.lab import acl_settings, establish_peering
 ALL_NODES = 'node_prefix "" { policy = "read" }\n'
 ALL_SERVICES = 'service_prefix "" { policy = "read" }\n'
 LOCAL_DB = 'service "db" { policy = "read" }\n'
+REGISTRAR = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "write" }\n'
 WRITER = 'service "web" { policy = "write" }\n'
 
 
@@ -89,3 +90,28 @@ def test_the_owner_of_an_exported_service_cannot_export_another_by_a_redirect(se
     for target in ({"Service": "hop"}, {"Service": "vault", "Datacenter": "dc1"}):
         assert "export" in server.send("PUT", "config", redirect | {"Redirect": target}, token).text
     assert server.send("GET", "config/service-resolver/web").status == 404
+
+
+def register_permissive(server, name, token):
+    """Return the statuses of a permissive proxy's registration with the agent, and in the catalog."""
+    proxy = {"DestinationServiceName": name, "MutualTLSMode": "permissive"}
+    fields = {"Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
+    external = {"Node": "external", "Address": "127.0.0.9", "Service": {"Service": f"{name}-proxy", **fields}}
+    bodies = {"agent/service/register": {"Name": f"{name}-proxy", **fields}, "catalog/register": external}
+    return [server.send("PUT", path, body, token).status for path, body in bodies.items()]
+
+
+def test_a_registration_cannot_make_a_proxy_permissive(server):
+    assert set(register_permissive(server, "closed", server.create_token(REGISTRAR))) <= {400, 403}
+
+
+def test_the_mesh_may_allow_permissive_registrations(lictor_only, server):
+    token = server.create_token(REGISTRAR)
+    assert register_permissive(server, "approved", server.create_token(REGISTRAR + 'mesh = "write"')) == [200, 200]
+    assert register_permissive(server, "approved", token) == [200, 200]
+    server.put("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+    assert register_permissive(server, "allowed", token) == [200, 200]
+    server.write_entry("service-defaults", "central", MutualTLSMode="permissive")
+    server.put("config", {"Kind": "mesh"})
+    server.put("agent/service/register", {"Name": "central", "Port": 80, "Connect": {"SidecarService": {}}}, token)
+    server.until(lambda: server.get("catalog/connect/central"))

@@ -5,14 +5,17 @@ from collections.abc import Sequence
 from agent.config.definitions.services import ExpandedService
 from agent.http.context import AgentContext
 from agent.http.routing import ApiRequest
+from mesh.policies.permissive import is_newly_permissive, require_permissive
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_proxy, is_marked, mark_service, require_mesh_write
 from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner, require_reserved_id
 from model.errors import AccessDenied, UnknownMethod
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.kinds import EntryKind
 from model.scoped_ids import ScopedID, check_key, service_key
 from model.structs.catalog import HealthCheck, NodeService, service_names
 from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.config_rpc import ConfigEntryQuery
 
 
 async def choose_token(request: ApiRequest, in_body: str, owner: NodeService | None) -> str:
@@ -43,6 +46,15 @@ async def is_code_restricted(
     except UnknownMethod:  # Servers that predate feature gates.
         return False
     return RESTRICT_PROXY_CODE in (reply.names or ())
+
+
+async def require_tls_mode(request: ApiRequest, authz: Authorizer, service: NodeService) -> None:
+    """Raise RpcError unless a token may register a proxy's `MutualTLSMode`; the servers are asked only if needed."""
+    agent = request.agent
+    existing = agent.local.registered.get(service_key(service))
+    if is_newly_permissive(service, existing) and not authz.allowed("mesh", "write"):
+        args = ConfigEntryQuery(kind=EntryKind.MESH, name="mesh", datacenter=agent.config.datacenter)
+        require_permissive(authz, (await request.call("ConfigEntry.Get", args)).entry)
 
 
 def authorize_service(

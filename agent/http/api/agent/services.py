@@ -26,7 +26,12 @@ from agent.http.api.agent.lookups import (
     resolve_id,
 )
 from agent.http.api.agent.presentation import filter_rows, shown_service, unknown
-from agent.http.api.agent.registration_rights import authorize_service, choose_token, is_code_restricted
+from agent.http.api.agent.registration_rights import (
+    authorize_service,
+    choose_token,
+    is_code_restricted,
+    require_tls_mode,
+)
 from agent.http.descriptions import FILTER, HASH, WAIT, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change, Plan
@@ -117,6 +122,8 @@ async def register_service(request: ApiRequest) -> ApiResponse:
     authorizers = [
         (await agent.access.authorizer(part.token)).within(namespace) if part.token else authz for part in checked_parts
     ]
+    for authorizer, part in zip(authorizers, checked_parts, strict=True):
+        await require_tls_mode(request, authorizer, part.service)
     restricts_code = await is_code_restricted(request, authorizers, checked_parts)
     token = await choose_token(request, definition.token, checked_parts[0].service)
     replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
