@@ -11,6 +11,13 @@ from model.codec.wire import Wire, from_wire, pack_builtins, to_wire
 
 IGNORE_IF_UNKNOWN = 128
 """Set in a command's type byte: a server that does not know the type ignores the command."""
+FROM_CONSUL = IGNORE_IF_UNKNOWN
+"""Set in the type byte of the commands that are taken from Consul's log, for `server.state.consul_commands`.
+
+The bit is free there: every release knows these types, and ignores it for them or reads it in this way.
+"""
+MAX_RECORD = 512 << 20
+"""Maximum size of one snapshot record, in bytes."""
 
 
 class CommandType(IntEnum):

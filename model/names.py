@@ -8,6 +8,7 @@ each is `str.lower` and returns a plain string: one registration folds some thir
 would take several times as long to make, and more memory. So they cannot be used with `isinstance` or `|`.
 """
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from model.namespaces import Stored
@@ -45,3 +46,11 @@ class EntryKey(NamedTuple):
     def __str__(self) -> str:
         """Return `KIND/NAME`, and outside `default` `KIND/NAMESPACE/NAME`."""
         return f"{self.kind}/{self.namespace}/{self.name}" if self.namespace else f"{self.kind}/{self.name}"
+
+
+def find_spelling(name: str, known: Collection[str]) -> str:
+    """Return a name as `known` spells it, ignoring case; an unknown one is returned unchanged."""
+    if name in known:
+        return name
+    folded = name.lower()
+    return min((other for other in known if other.lower() == folded), default=name)

@@ -20,26 +20,34 @@ import msgpack
 from eventloop import memory
 from model.codec.typed_reader import unpack_typed
 from model.codec.wire import WireError, from_wire, pack_builtins, raw_bytes, unpack_builtins
-from model.commands import IGNORE_IF_UNKNOWN, SNAPSHOT_ORDER, Command, CommandType, Record, encode_command
+from model.commands import (
+    FROM_CONSUL,
+    IGNORE_IF_UNKNOWN,
+    MAX_RECORD,
+    SNAPSHOT_ORDER,
+    Command,
+    CommandType,
+    Record,
+    encode_command,
+)
 from model.compat.consul_support import RECORD_TYPES
 from model.errors import RpcError, StaleCommand, UnreadableCommand
 from model.metrics import METRICS
 from model.structs.coordinate import Coordinate
 from model.structs.operator import IndexEntry
-from model.structs.txn import TxnRequest, TxnResponse
+from model.structs.txn import TxnRequest
 from server.changes.history import ChangeHistory
 from server.failed_commands import FailedCommands
 from server.raft.chunking import encode_chunk
 from server.state import quotas, stash, txn
 from server.state.catalog_tables import ANY_CHANGE
+from server.state.consul_commands.table import CONSUL_COMMANDS
 from server.state.store import Store
 
 __all__ = ["Fsm", "encode_command"]
 
 log = logging.getLogger("lictor.fsm")
 
-MAX_RECORD = 512 << 20
-"""Maximum size of one snapshot record, in bytes."""
 MAX_INDEX = 1 << 62
 """Upper bound on the indexes of a restored state, which leaves room for later ones."""
 _CHUNK = 32 << 10
@@ -129,8 +137,15 @@ class Fsm:
 
     def _collect_commands(self) -> dict[int, Command]:
         commands = {entry.kind: entry for part in self.store.parts for entry in part.commands()}
-        commands[CommandType.TXN] = Command(CommandType.TXN, TxnRequest, functools.partial(_apply_txn, self.store))
-        return {int(kind): entry for kind, entry in commands.items()}
+        commands[CommandType.TXN] = Command(
+            CommandType.TXN, TxnRequest, functools.partial(txn.apply_transaction, self.store)
+        )
+        by_type_byte = {kind | flag: entry for kind, entry in commands.items() for flag in (0, IGNORE_IF_UNKNOWN)}
+        for kind, apply in CONSUL_COMMANDS.items():
+            by_type_byte[kind | FROM_CONSUL] = Command(
+                kind, commands[kind].request, functools.partial(apply, self.store)
+            )
+        return by_type_byte
 
     def apply(self, index: int, term: int, command: bytes) -> Any:
         """Apply a command and return its result. Raises RpcError when it fails; then nothing has changed.
@@ -173,7 +188,7 @@ class Fsm:
         if not command:
             raise RpcError("failed to apply request: the command is empty")
         kind, index = command[0], log_index + self.index_offset
-        entry = self._commands.get(kind & ~IGNORE_IF_UNKNOWN)
+        entry = self._commands.get(kind)
         if entry is not None:
             request = (self._prepared_command and self._pop_prepared(command)) or _decode_request(entry, command)
             if kind & ~IGNORE_IF_UNKNOWN in _ENTRY_COMMANDS:
@@ -277,7 +292,7 @@ class Fsm:
     def is_slow(self, command: bytes) -> bool:
         """Return whether the command has a slow part that `prepare` does."""
         command = command[:2].removeprefix(_IN_NAMESPACE)
-        entry = self._commands.get(command[0] & ~IGNORE_IF_UNKNOWN) if command else None
+        entry = self._commands.get(command[0]) if command else None
         return entry is not None and entry.is_slow is not None and entry.is_slow()
 
     def prepare(self, command: bytes) -> None:
@@ -285,7 +300,7 @@ class Fsm:
         command = command.removeprefix(_IN_NAMESPACE) or command
         with contextlib.suppress(RpcError, WireError):
             if command[:1] != _RESTORE:
-                entry = self._commands.get(command[0] & ~IGNORE_IF_UNKNOWN)
+                entry = self._commands.get(command[0])
                 if entry is not None:
                     request = _decode_request(entry, command)
                     self._prepared_command = command, request
@@ -315,16 +330,6 @@ class Fsm:
         if self.history is not None:
             self.history.record_restore(store)
         return index + self.index_offset
-
-
-def _apply_txn(store: Store, index: int, request: TxnRequest) -> TxnResponse:
-    for entry in txn.locked_keys(request.ops or []):
-        store.kv.within(entry.namespace).require_not_freed(entry.key, request.judged_at)
-    store.kv.history.attribute(index, request.author)
-    results, errors = txn.apply_operations(store, index, request.ops or [])
-    if errors:
-        store.journal.rollback()
-    return TxnResponse(results=results, errors=errors)
 
 
 def _decode_request(entry: Command, command: bytes) -> Any:

@@ -22,8 +22,6 @@ class TxnNodeOp(Wire, frozen=True):
 
     node: Node = Node()
     verb: str = ""
-    by_name: Annotated[bool, WIRE_OMIT, HIDDEN] = False
-    """Set in commands that Consul wrote: the name identifies the node, even if another node has the ID."""
 
 
 class TxnServiceOp(Wire, frozen=True):

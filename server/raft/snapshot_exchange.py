@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from typing import IO, Any, BinaryIO, Protocol
+from typing import Any, BinaryIO, Protocol
 
 from server.raft.errors import CorruptLog
 from server.raft.protocol import messages as m
 from server.raft.protocol.core import Raft
-from server.raft.snapshot_transfer import CHUNK_BYTES, SnapshotReceiver, SnapshotSender
+from server.raft.snapshot_transfer import SnapshotReceiver, SnapshotSender
 from server.raft.storage.snapshot import Snapshots
 
 log = logging.getLogger("lictor.raft")
@@ -113,13 +112,8 @@ class SnapshotExchange:
         self._installing = core.has_pending_snapshot  # Not when it is older than what is committed here.
         self._host.wake()
 
-    async def store(self, meta: m.SnapshotMeta, file: IO[bytes]) -> None:
-        """Store a snapshot that a Consul server has sent, from a file. Raises OSError."""
-
-        def write(target: BinaryIO) -> None:
-            file.seek(0)
-            shutil.copyfileobj(file, target, CHUNK_BYTES)
-
+    async def store(self, meta: m.SnapshotMeta, write: Callable[[BinaryIO], None]) -> None:
+        """Store a snapshot that a Consul server has sent; a thread calls `write`. Raises OSError."""
         await asyncio.get_running_loop().run_in_executor(self._threads, self._snapshots.create, meta, write)
 
     def on_installed(self) -> None:

@@ -138,7 +138,7 @@ class Catalog(CatalogTables):
             return self
         return self.imported.get(peer) or self._make_catalog(peer)
 
-    def _writable_catalog(self, peer: str) -> "Catalog":
+    def writable_catalog(self, peer: str) -> "Catalog":
         """Return the catalog that a command about a peer changes."""
         if peer != self.peer and peer not in self.imported:
             self.imported[peer] = self._make_catalog(peer)
@@ -148,22 +148,23 @@ class Catalog(CatalogTables):
         """Remove everything that was imported from a peer."""
         catalog = self.imported.get(peer)
         for node in catalog.nodes.rows() if catalog is not None else ():
-            self._writable_catalog(peer).delete_node(index, node.node)
+            self.writable_catalog(peer).delete_node(index, node.node)
 
     def register(self, index: int, request: RegisterRequest) -> None:
         """Write a node and, if given, a service and checks. Raises RpcError."""
         if request.peer_name != self.peer:
-            self._writable_catalog(request.peer_name).register(index, request)
+            self.writable_catalog(request.peer_name).register(index, request)
             return
         if not request.skip_node_update or not self.has_node(request.node):
-            self.put_node(index, _to_node(request))
+            self.put_node(index, to_node(request))
         if request.service is not None:
             self.put_service(index, request.node, request.service)
-        for check in _list_checks(request):
-            self._validate_check(request.node, check)
+        for check in list_checks(request):
+            self.validate_check(request.node, check)
             self.put_check(index, check)
 
-    def _validate_check(self, node: str, check: HealthCheck) -> None:
+    def validate_check(self, node: str, check: HealthCheck) -> None:
+        """Raise RpcError unless a check can be registered with a node."""
         if NodeName(check.node) != NodeName(node):
             raise RpcError(
                 f"Node '{check.node}' for check '{check.check_id}' doesn't match register request node '{node}'"
@@ -179,7 +180,7 @@ class Catalog(CatalogTables):
     def deregister(self, index: int, request: DeregisterRequest) -> None:
         """Remove a service with its checks, or a check, or a node with its services and checks."""
         if request.peer_name != self.peer:
-            self._writable_catalog(request.peer_name).deregister(index, request)
+            self.writable_catalog(request.peer_name).deregister(index, request)
             return
         if request.service_id:
             self.delete_service(index, request.node, request.service_id, stored(request.namespace))
@@ -190,17 +191,18 @@ class Catalog(CatalogTables):
 
     # Nodes
 
-    def put_node(self, index: int, node: Node) -> None:
+    def put_node(self, index: int, node: Node, replaces_external: bool = False) -> None:
         """Write a node. One with a known ID and a new name is renamed: its services and checks are removed.
 
-        Raises RpcError when another node, which is alive, has the name.
+        Raises RpcError when another node, which is alive, has the name. With `replaces_external`, a node without an
+        agent does not count as alive.
         """
         old = self.node(node.node)
         if node.id:
             same_id = self.nodes_with_id(node.id)
             registered = same_id[0] if same_id else None
             if old is not None and old.id.lower() != node.id.lower():
-                self._require_free_name(node, old, renaming=registered is not None)
+                self._require_free_name(node, old, registered is not None, replaces_external)
             if registered is not None and NodeName(registered.node) != NodeName(node.node):
                 self.delete_node(index, registered.node)
                 old = registered if old is None else old
@@ -224,9 +226,11 @@ class Catalog(CatalogTables):
             self._touch_service(index, instance.node, instance.service)
         self._touch_shared(index, node.node)
 
-    def _require_free_name(self, node: Node, owner: Node, renaming: bool) -> None:
+    def _require_free_name(self, node: Node, owner: Node, renaming: bool, replaces_external: bool) -> None:
         health = self.check(owner.node, SERF_HEALTH)
         if health is not None and health.status == CRITICAL:
+            return
+        if health is None and replaces_external:
             return
         if not owner.id and not renaming:
             return
@@ -544,17 +548,17 @@ class Catalog(CatalogTables):
 
     def _load(self, request: RegisterRequest) -> None:
         if request.peer_name != self.peer:
-            self._writable_catalog(request.peer_name)._load(request)
+            self.writable_catalog(request.peer_name)._load(request)
             return
         node = msgspec.structs.replace(
-            _to_node(request), create_index=request.create_index, modify_index=request.modify_index
+            to_node(request), create_index=request.create_index, modify_index=request.modify_index
         )
         key = NodeName(node.node)
         self.nodes.put(node)
         self._indexes.raise_to(node.modify_index, "nodes", f"{LOCAL}nodes", node_part(key))
         if request.service is not None:
             self._kept_part(request.service.namespace)._load_service(request.node, request.service)
-        for check in _list_checks(request):
+        for check in list_checks(request):
             self._part(check.namespace)._load_check(request.node, check)
 
     def _load_check(self, node: str, check: HealthCheck) -> None:
@@ -574,7 +578,8 @@ class Catalog(CatalogTables):
         self._indexes.raise_to(service.modify_index, *parts, *kinds)
 
 
-def _to_node(request: RegisterRequest) -> Node:
+def to_node(request: RegisterRequest) -> Node:
+    """Return the node of a registration."""
     return Node(
         id=request.id,
         node=request.node,
@@ -587,5 +592,6 @@ def _to_node(request: RegisterRequest) -> Node:
     )
 
 
-def _list_checks(request: RegisterRequest) -> list[HealthCheck]:
+def list_checks(request: RegisterRequest) -> list[HealthCheck]:
+    """Return the checks of a registration."""
     return [*([request.check] if request.check else ()), *(request.checks or ())]

@@ -12,7 +12,7 @@ import msgspec
 from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
-from model.names import SERVERS_SERVICE, NodeName, ServiceName
+from model.names import SERVERS_SERVICE, NodeName, ServiceName, find_spelling
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store import topics
 from model.store.row_keys import (
@@ -181,6 +181,22 @@ class CatalogTables:
         """Return the checks of a node and of its instances."""
         checks = self._checks_by_node.find(NodeName(node))
         return self.instance_checks(node, "") + checks if self.namespace else checks
+
+    def check_ids_on(self, node: str) -> list[str]:
+        """Return the IDs of the checks on a node, in no order."""
+        return [check_id for _, check_id in self._checks_by_node.keys.get(NodeName(node), ())]
+
+    def spell_check_id(self, node: str, check_id: str) -> str:
+        """Return an ID as a check on a node spells it; an unknown one is returned unchanged."""
+        if not check_id or self.check(node, check_id) is not None:
+            return check_id
+        return find_spelling(check_id, self.check_ids_on(node))
+
+    def spell_service_id(self, node: str, service_id: str) -> str:
+        """Like `spell_check_id`, for an instance."""
+        if not service_id or self.instance(node, service_id) is not None:
+            return service_id
+        return find_spelling(service_id, [known for _, known in self._instances_by_node.keys.get(NodeName(node), ())])
 
     def instance_checks(self, node: str, service_id: str) -> list[HealthCheck]:
         """Return the checks of an instance; for the ID "", those of the node itself."""

@@ -1,42 +1,21 @@
 """Transactions: operations on keys, nodes, services, checks and sessions that are applied all or not at all."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from kv.keys import KvTable
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.kv import DirEntry
-from model.structs.txn import WRITE_VERBS, TxnError, TxnKVOp, TxnNodeOp, TxnOp, TxnResult
+from model.structs.txn import WRITE_VERBS, TxnError, TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnResponse, TxnResult
 from server.state.store import Store
 
-
-def apply_operations(
-    store: Store, index: int, ops: list[TxnOp], max_rows: int | None = None
-) -> tuple[list[TxnResult] | None, list[TxnError] | None]:
-    """Apply operations; when any fails, all errors are returned and the caller rolls the store back.
-
-    An operation fails if it brings the results above `max_rows`; writes in the log have no such limit, as all
-    servers must reach the same state.
-    """
-    results: list[TxnResult] = []
-    errors: list[TxnError] = []
-    for position, op in enumerate(ops):
-        try:
-            results.extend(_apply_operation(store, index, op))
-            if max_rows is not None and len(results) > max_rows:
-                results.clear()
-                raise RpcError(f"the transaction reads more than {max_rows} rows")
-        except RpcError as error:
-            errors.append(TxnError(op_index=position, what=error.text))
-    return (None, errors) if errors else (results, None)
+ApplyOperation = Callable[[Store, int, TxnOp], list[TxnResult]]
 
 
-def locked_keys(ops: list[TxnOp]) -> list[DirEntry]:
-    """Return the keys that operations lock."""
-    return [op.kv.dir_ent for op in ops if op.kv is not None and op.kv.verb == "lock"]
-
-
-def _apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
+def apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
+    """Apply one operation. Raises RpcError."""
     if op.kv is not None:
         return _apply_kv(store, index, op.kv)
     if op.node is not None:
@@ -51,6 +30,45 @@ def _apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
         store.sessions.destroy(index, op.session.session.id)
         return []
     return []
+
+
+def apply_transaction(
+    store: Store, index: int, request: TxnRequest, apply: ApplyOperation = apply_operation
+) -> TxnResponse:
+    """Apply the command of a transaction. Raises StaleCommand."""
+    for entry in locked_keys(request.ops or []):
+        store.kv.within(entry.namespace).require_not_freed(entry.key, request.judged_at)
+    store.kv.history.attribute(index, request.author)
+    results, errors = apply_operations(store, index, request.ops or [], apply=apply)
+    if errors:
+        store.journal.rollback()
+    return TxnResponse(results=results, errors=errors)
+
+
+def apply_operations(
+    store: Store, index: int, ops: list[TxnOp], max_rows: int | None = None, apply: ApplyOperation = apply_operation
+) -> tuple[list[TxnResult] | None, list[TxnError] | None]:
+    """Apply operations; when any fails, all errors are returned and the caller rolls the store back.
+
+    An operation fails if it brings the results above `max_rows`; writes in the log have no such limit, as all
+    servers must reach the same state.
+    """
+    results: list[TxnResult] = []
+    errors: list[TxnError] = []
+    for position, op in enumerate(ops):
+        try:
+            results.extend(apply(store, index, op))
+            if max_rows is not None and len(results) > max_rows:
+                results.clear()
+                raise RpcError(f"the transaction reads more than {max_rows} rows")
+        except RpcError as error:
+            errors.append(TxnError(op_index=position, what=error.text))
+    return (None, errors) if errors else (results, None)
+
+
+def locked_keys(ops: list[TxnOp]) -> list[DirEntry]:
+    """Return the keys that operations lock."""
+    return [op.kv.dir_ent for op in ops if op.kv is not None and op.kv.verb == "lock"]
 
 
 def _without_value(entry: DirEntry | None) -> list[TxnResult]:
@@ -127,7 +145,7 @@ def _read_kv(keys: KvTable, op: TxnKVOp) -> list[TxnResult]:
 
 def _apply_node(store: Store, index: int, op: TxnNodeOp) -> list[TxnResult]:
     catalog, verb, node = store.catalog, op.verb, op.node
-    same_id = [] if op.by_name else catalog.nodes_with_id(node.id)
+    same_id = catalog.nodes_with_id(node.id)
     existing = same_id[0] if same_id else catalog.node(node.node)
     if verb == "get":
         if existing is None:

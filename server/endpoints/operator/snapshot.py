@@ -33,6 +33,7 @@ from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.raft.errors import RaftError
+from server.raft.hashicorp.snapshot_records import translate_records
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
 from server.state import stash
 from server.state.store import Store
@@ -143,8 +144,9 @@ def _read_archive(
         meta, state = read_archive(cast(BinaryIO, archive))
     except ArchiveError as error:
         raise RpcError(str(error)) from None
-    with state:
-        records = state.read()
+    with state, io.BytesIO() as translated:
+        translate_records(state, translated)  # Consul may have written it.
+        records = translated.getvalue()
     store, _ = context.fsm.decode(io.BytesIO(records))
     recoveries = list(stash.unstash(store)) if can_unstash else []
     if not adapt(store, meta) and not recoveries:

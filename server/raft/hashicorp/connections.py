@@ -7,7 +7,8 @@ import contextlib
 import logging
 import tempfile
 from collections.abc import Awaitable, Callable
-from typing import IO, Any, Final
+from functools import partial
+from typing import Any, BinaryIO, Final
 
 from model.codec.wire import WireError
 from model.go.errors import go_text
@@ -16,6 +17,7 @@ from rpc.streams import send
 from server.raft.errors import UnknownEntry
 from server.raft.hashicorp import messages as h
 from server.raft.hashicorp.adapter import ConsulAdapter, ConsulConnection, EngineCore, PendingReply
+from server.raft.hashicorp.snapshot_records import translate_records
 from server.raft.protocol.messages import SnapshotMeta
 from server.raft.snapshot_transfer import MAX_SNAPSHOT_BYTES
 from server.raft.storage.snapshot import Snapshots
@@ -32,7 +34,7 @@ MAX_PENDING: Final = 512
 READ_BYTES: Final = 256 << 10
 READ_TIMEOUT: Final = 60.0
 """Seconds to wait for the next bytes of a snapshot."""
-StoreSnapshot = Callable[[SnapshotMeta, IO[bytes]], Awaitable[None]]
+StoreSnapshot = Callable[[SnapshotMeta, Callable[[BinaryIO], None]], Awaitable[None]]
 
 
 class Connections:
@@ -127,7 +129,7 @@ class Connections:
                 self.adapter.reply_to(reply, h.snapshot_reply(core.term, request.term >= core.term))
                 return
             try:
-                await self._store_snapshot(meta, file)
+                await self._store_snapshot(meta, partial(translate_records, file))
             except OSError as error:
                 log.warning("cannot store a snapshot: index=%d error=%s", meta.index, go_text(error))
                 self.adapter.reply_to(reply, {}, f"the snapshot cannot be written: {go_text(error)}")

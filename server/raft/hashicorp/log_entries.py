@@ -1,8 +1,8 @@
 """Translates an entry of Consul's Raft log into one of ours, at the same index and term.
 
-Commands keep their bytes, as their types are the same. Members are re-encoded, in the same way on every server, and
-marked `of_consul`. An entry that this version cannot apply as Consul does is rejected by name: a server that skipped it
-would diverge from the others.
+Commands keep their contents, and their types are marked `FROM_CONSUL`. Members are re-encoded, in the same way on every
+server, and marked `of_consul`. An entry that this version cannot apply as Consul does is rejected by name: a server
+that skipped it would diverge from the others.
 
 Source: the public formats of hashicorp/raft (log entries, configurations) and go-raftchunking (`Extensions`).
 """
@@ -17,10 +17,8 @@ import msgpack
 import msgspec
 
 from model.codec.protobuf import UINT64, Message, ProtobufError
-from model.codec.wire import WireError, unpack
-from model.commands import IGNORE_IF_UNKNOWN, CommandType, encode_command
+from model.commands import FROM_CONSUL, IGNORE_IF_UNKNOWN, CommandType, encode_command
 from model.structs.peering import ConsulPeering
-from model.structs.txn import TxnRequest
 from server.raft.chunking import MAX_CHUNKS, encode_chunk
 from server.raft.errors import UnknownEntry
 from server.raft.protocol import messages as m
@@ -130,10 +128,8 @@ def _translate_command(index: int, term: int, data: bytes) -> Entry:
     if not data:
         raise UnknownEntry(f"entry {index} of Consul's log is a command without a type")
     kind = data[0] & ~IGNORE_IF_UNKNOWN
-    if kind == CommandType.TXN:
-        return Entry(index, term, m.COMMAND, _translate_transaction(data))
     if kind in COMMANDS:
-        return Entry(index, term, m.COMMAND, data)
+        return Entry(index, term, m.COMMAND, bytes((kind | FROM_CONSUL,)) + data[1:])
     if kind in _PEERINGS:
         change = ConsulPeering(kind=kind, message=data[1:])
         return Entry(index, term, m.COMMAND, encode_command(CommandType.CONSUL_PEERING, change))
@@ -141,21 +137,6 @@ def _translate_command(index: int, term: int, data: bytes) -> Entry:
         return Entry(index, term, m.BARRIER, b"")  # It changes no state in Consul either.
     reason = _UNSUPPORTED.get(kind, "which this version of lictor does not know")
     raise UnknownEntry(f"entry {index} of Consul's log is a command of type {kind}: {reason}")
-
-
-def _translate_transaction(command: bytes) -> bytes:
-    """Mark the writes of nodes, which Consul finds by their names, and lictor's log by their IDs."""
-    try:
-        request = unpack(TxnRequest, command[1:])
-    except WireError:
-        return command  # The state machine reports it.
-    ops = list(request.ops or ())
-    for position, op in enumerate(ops):
-        if op.node is not None and op.node.verb != "get":
-            ops[position] = msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, by_name=True))
-    if ops == (request.ops or []):
-        return command
-    return encode_command(CommandType.TXN, msgspec.structs.replace(request, ops=ops))
 
 
 def _encode_chunk(index: int, term: int, data: bytes, extensions: bytes) -> bytes:
@@ -168,9 +149,11 @@ def _encode_chunk(index: int, term: int, data: bytes, extensions: bytes) -> byte
         raise UnknownEntry(f"entry {index} of Consul's log has an extension that lictor does not know")
     if not position < total <= MAX_CHUNKS:
         raise UnknownEntry(f"entry {index} of Consul's log is part {position} of {total} of a command")
-    # Only the first part has the command's type.
-    if position == 0 and _translate_command(index, term, data).data != data:
-        raise UnknownEntry(f"entry {index} of Consul's log is part of a command of type {data[0]} that is too long")
+    if position == 0:  # Only the first part has the command's type.
+        translated = _translate_command(index, term, data)
+        if data[0] & ~IGNORE_IF_UNKNOWN not in COMMANDS:
+            raise UnknownEntry(f"entry {index} of Consul's log is part of a command of type {data[0]} that is too long")
+        data = translated.data
     return encode_chunk(number, position, total, data)
 
 

@@ -22,6 +22,7 @@ from model.durable_files import sync_directory, write_atomically
 from server.raft.chunking import ChunkReassembler
 from server.raft.errors import CorruptLog, ForeignState, ProposalRejected, UnknownEntry, WrongServer
 from server.raft.hashicorp.log_entries import CONFIGURATION, LogEntry, translate_entry
+from server.raft.hashicorp.snapshot_records import translate_records
 from server.raft.hashicorp.stopped_server import StoppedServer, check_snapshot, has_state, open_stopped
 from server.raft.protocol import messages as m
 from server.raft.protocol.messages import Configuration, Entry, HardState, SnapshotMeta
@@ -263,7 +264,7 @@ def _write_state(
             members = _mark_consul(snapshot.configuration, consul_leads)
             meta = SnapshotMeta(snapshot.last, snapshot.term, members, snapshot.configuration_index)
             with snapshot.path.open("rb") as records:
-                DiskSnapshots(directory / "snapshots").create(meta, lambda target: shutil.copyfileobj(records, target))
+                DiskSnapshots(directory / "snapshots").create(meta, lambda target: translate_records(records, target))
             storage.reset(msgspec.structs.replace(state, commit=snapshot.last), snapshot.last, snapshot.term)
         else:
             storage.save(state, [])

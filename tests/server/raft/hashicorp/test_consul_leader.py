@@ -50,7 +50,7 @@ async def test_it_keeps_what_the_leader_sends_and_applies_what_is_committed(
     leader.append(0, MEMBERS, entry(2, b"\x02one"), entry(3, b"\x02two"), commit=2)
     problem, answer = await said(leader)
     assert (problem, answer["Success"], answer["Term"], answer["LastLog"]) == ("", True, 2, 3)
-    await until_async(lambda: host.fsm.lines == [b"\x02one"])
+    await until_async(lambda: host.fsm.lines == [b"\x82one"])
     assert host.node.follows_consul
     assert host.node.leader is not None
     assert host.node.leader.id == "consul"
@@ -87,7 +87,7 @@ async def test_a_snapshot_replaces_the_state_and_the_log_continues_after_it(
     leader = dial()
     leader.append(40, entry(41, b"\x02three"), commit=41)
     assert (await said(leader))[1]["Success"]
-    await until_async(lambda: host.fsm.lines[-1] == b"\x02three")
+    await until_async(lambda: host.fsm.lines[-1] == b"\x82three")
 
 
 async def test_an_unknown_entry_is_named_and_the_whole_request_is_rejected(
@@ -147,7 +147,7 @@ async def test_it_stands_for_election_only_on_an_operators_command(host: Host, d
 
     await host.node.take_over()
     await until_async(lambda: host.node.ready_for_reads)
-    assert host.fsm.lines == [b"\x02one"]
+    assert host.fsm.lines == [b"\x82one"]
     assert not host.node.follows_consul
     leader.append(2, entry(3), commit=2)
     problem, answer = await said(leader)

@@ -69,7 +69,7 @@ def test_a_log_is_imported_entry_by_entry(tmp_path: Path, wal: bool) -> None:
         (3, 2, 0),
         (4, 2, 0),
     ]
-    assert found.log.entry(4).data == LOG[3].data
+    assert found.log.entry(4).data[1:] == LOG[3].data[1:]
     assert found.configuration.voters == {NODE}
     assert not found.configuration.of_consul  # No other server is left that could lead.
 
