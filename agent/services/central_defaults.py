@@ -8,6 +8,7 @@ import msgspec
 from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore, StoredDefaults
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
+from mesh.services.upstream_settings import with_upstreams
 from model.kinds import PROXY_KINDS
 from model.namespaces import spelled
 from model.scoped_ids import ScopedID, service_key
@@ -71,14 +72,15 @@ class CentralDefaults:
         def request() -> ServiceConfigRequest:
             nonlocal asked_with_namespaces
             asked_with_namespaces = has_namespaces()
-            return ServiceConfigRequest(
+            args = ServiceConfigRequest(
                 name=defaults_name(registered),
-                upstream_ids=upstreams_of(registered, has_namespaces()) or None,
+                mesh_gateway=registered.proxy.mesh_gateway,
                 mode=registered.proxy.mode,
                 datacenter=self._datacenter,
                 token=self._local.service_token(service_id),
                 namespace=spelled(registered.namespace) if has_namespaces() else "",
             )
+            return with_upstreams(args, upstreams_of(registered, has_namespaces()))
 
         def apply_defaults(reply: ServiceConfigResponse) -> None:
             nonlocal stored

@@ -10,8 +10,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.chains import declared_protocol, find_protocol_defaults
+from mesh.extensions.rules import KINDS
 from mesh.lookup import Lookup
 from mesh.proxy_code import is_marked, mark_service
+from mesh.services.upstream_settings import (
+    ALL_UPSTREAMS,
+    IS_OVERRIDE,
+    MESH_GATEWAY,
+    choose_gateway_mode,
+    from_key,
+    read_settings,
+    to_key,
+)
 from model.go.json import to_json
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.namespaces import DEFAULT_PARTITION, Stored, resolve, spelled
@@ -21,13 +31,14 @@ from model.structs.catalog import (
     ExposeConfig,
     MeshGatewayConfig,
     NodeService,
+    PeeredServiceName,
     ServiceID,
+    ServiceRef,
     Upstream,
 )
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, UpstreamConfig
 from model.structs.config_rpc import OpaqueUpstreamConfig, ServiceConfigResponse
 
-MESH_GATEWAY = "mesh_gateway"
 ENVOY_EXTENSIONS = "envoy_extensions"
 """The upstream setting that holds the extensions from the called service's defaults."""
 PORT_PROTOCOLS = "port_protocols"
@@ -37,20 +48,13 @@ DECLARED_PROTOCOLS = "declared_protocols"
 OTHER_PORTS = "*"
 UPSTREAM_ROUTERS = "upstream_routers"
 """The proxy setting that holds the `Routers` from its service's defaults."""
-_PEER_SEPARATOR = "?peer="
-"""Separates a service and its peer in the keys of settings. It cannot occur in a service name."""
 TRANSPARENT = "transparent"
-ALL_UPSTREAMS = "*"
-"""The wildcard upstream, for all services that a transparent proxy calls without listing them; it has the
-proxy's own namespace, and stands for the services of all.
-"""
 
 
 def _settings_key(upstream: Upstream, service: NodeService, has_namespaces: bool) -> ServiceID:
     """Return the key by which the settings for an upstream of a proxy are requested."""
-    name, peer = upstream.destination_name, upstream.destination_peer
     namespace = resolve(upstream.destination_namespace, service.namespace) if has_namespaces else ""
-    return ServiceID(f"{name}{_PEER_SEPARATOR}{peer}" if peer else name, namespace)
+    return to_key(PeeredServiceName(upstream.destination_peer, ServiceRef(upstream.destination_name, namespace)))
 
 
 def find_router(routers: Any, upstream: str, namespace: Stored, own: Stored) -> str:
@@ -137,7 +141,8 @@ def _upstream_defaults(
     service comes from the peer.
     """
     settings_found: dict[str, Any] = {}
-    name, _, peer = key.id.partition(_PEER_SEPARATOR)
+    upstream = from_key(key)
+    name, peer = upstream.service_name.name, upstream.peer
     protocol = (common.config or {}).get("protocol") if not peer else ""
     target = lookup(EntryKind.SERVICE_DEFAULTS, name, key.namespace) if not peer else None
     protocol_entry = find_protocol_defaults(lookup, name, key.namespace) if not peer else None
@@ -145,8 +150,8 @@ def _upstream_defaults(
         protocol = protocol_entry.protocol
     if protocol := protocol or declared_protocol(protocol_entry):
         settings_found["protocol"] = protocol
-    if isinstance(target, ServiceConfigEntry) and target.envoy_extensions:
-        settings_found[ENVOY_EXTENSIONS] = [to_json(item) for item in target.envoy_extensions]
+    if isinstance(target, ServiceConfigEntry) and (extensions := _list_caller_extensions(target)):
+        settings_found[ENVOY_EXTENSIONS] = extensions
     settings = service_defaults.upstream_config
     if settings is not None:
         overrides = [
@@ -155,10 +160,18 @@ def _upstream_defaults(
             if (item.name, item.peer) == (name, peer)
             and resolve(item.namespace, service_defaults.namespace) == key.namespace
         ]
-        for item in (settings.defaults, *overrides):
-            if item is not None:
-                settings_found.update(_upstream_settings(item))
+        if settings.defaults is not None:
+            settings_found.update(_upstream_settings(settings.defaults))
+        for item in overrides:
+            settings_found.update(_upstream_settings(item))
+            if item.mesh_gateway.mode:
+                settings_found[MESH_GATEWAY] = {"Mode": item.mesh_gateway.mode, IS_OVERRIDE: True}
     return settings_found
+
+
+def _list_caller_extensions(target: ServiceConfigEntry) -> list[Any]:
+    """Return the extensions that a service's callers apply. Those for its own proxies may hold secrets."""
+    return [to_json(item) for item in target.envoy_extensions or () if item.name in KINDS and KINDS[item.name].upstream]
 
 
 def _upstream_settings(config: UpstreamConfig) -> dict[str, Any]:
@@ -198,7 +211,7 @@ class EffectiveProxy(NamedTuple):
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:
     """Return a registration with the central defaults for the settings that it does not have itself."""
     proxy = service.proxy
-    configs = {item.upstream: item.config or {} for item in defaults.upstream_id_configs or ()}
+    configs = read_settings(defaults)
     common = defaults.mesh_gateway.mode
     upstreams = [
         _apply_upstream_defaults(item, configs.get(_settings_key(item, service, has_namespaces), {}), proxy, common)
@@ -206,9 +219,13 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
     ]
     # Consul's agents also do this for gateways, which must not have upstreams, so their registrations are rejected.
     if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == CONNECT_PROXY:
+        if proxy.mesh_gateway.mode:
+            configs.setdefault(ServiceID(ALL_UPSTREAMS, service.namespace), {})
         listed = {_settings_key(item, service, has_namespaces) for item in upstreams}
         upstreams += [
-            _create_central_upstream(key, config, proxy, common) for key, config in configs.items() if key not in listed
+            _create_central_upstream(key, config, proxy, common)
+            for key, config in configs.items()
+            if key not in listed and not from_key(key).peer
         ]
     transparent = msgspec.structs.replace(
         proxy.transparent_proxy,
@@ -219,7 +236,7 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
     merged: ConnectProxyConfig = msgspec.structs.replace(
         proxy,
         access_logs=proxy.access_logs if proxy.access_logs != AccessLogsConfig() else defaults.access_logs,
-        config={**(defaults.proxy_config or {}), **(proxy.config or {})} or None,
+        config=_merge_config(defaults.proxy_config or {}, proxy.config or {}) or None,
         mesh_gateway=proxy.mesh_gateway if proxy.mesh_gateway.mode else defaults.mesh_gateway,
         expose=proxy.expose if proxy.expose != ExposeConfig() else defaults.expose,
         mode=proxy.mode or defaults.mode,
@@ -230,6 +247,14 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
     )
     service = msgspec.structs.replace(service, proxy=merged)
     return mark_service(service) if is_marked(defaults.meta) else service
+
+
+def _merge_config(central: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
+    """Return a proxy's settings. An empty `bind_address` does not lift a central restriction."""
+    merged = {**central, **own}
+    if not merged.get("bind_address") and central.get("bind_address") not in (None, "0.0.0.0", "::"):
+        merged["bind_address"] = central["bind_address"]
+    return merged
 
 
 def _create_central_upstream(
@@ -253,16 +278,15 @@ def _apply_upstream_defaults(
 ) -> Upstream:
     """Return an upstream with the central settings applied.
 
-    The gateway mode, in order of precedence: the upstream's own, its proxy's, the central one for the upstream, and the
+    The gateway mode, in order of precedence: the upstream's own, that of `choose_gateway_mode`, and the
     central one for the proxy (`common`).
     """
     if upstream.destination_type not in ("", "service"):
         return upstream
     settings = {key: value for key, value in defaults.items() if key != MESH_GATEWAY}
-    if upstream.destination_port:
-        settings.pop("protocol", None)  # It is the default port's; this port's comes from the chain.
-    central = (defaults.get(MESH_GATEWAY) or {}).get("Mode", "")
-    mode = upstream.mesh_gateway.mode or proxy.mesh_gateway.mode or central or common
+    if upstream.destination_port or upstream.destination_peer:
+        settings.pop("protocol", None)  # A named port's comes from the chain, and a peer says its own.
+    mode = upstream.mesh_gateway.mode or choose_gateway_mode(defaults, proxy.mesh_gateway.mode) or common
     return msgspec.structs.replace(
         upstream,
         config={**settings, **(upstream.config or {})} or None,

@@ -18,6 +18,7 @@ from mesh.policies.rules import rules_of
 from mesh.requests import Part
 from mesh.services.native import is_grpc_program
 from mesh.services.stopped_agents import ignore_stopping
+from mesh.services.upstream_settings import with_upstreams
 from mesh.snapshot.endpoints import (
     CLUSTER,
     PodAddresses,
@@ -602,8 +603,7 @@ class Defaults(Dependency[ServiceConfigResponse], frozen=True):
     upstreams: tuple[ServiceID, ...] = ()
 
     def request(self) -> Query:
-        upstreams = list(self.upstreams) or None
-        return ServiceConfigRequest(name=self.service, datacenter=self.datacenter, upstream_ids=upstreams)
+        return with_upstreams(ServiceConfigRequest(name=self.service, datacenter=self.datacenter), list(self.upstreams))
 
     def extract(self, reply: ServiceConfigResponse) -> ServiceConfigResponse:
         return reply

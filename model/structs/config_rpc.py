@@ -1,5 +1,6 @@
 """Requests and replies about configuration entries and federation states."""
 
+import functools
 from typing import Annotated, Any
 
 from model.codec.wire import (
@@ -9,6 +10,7 @@ from model.codec.wire import (
     RequestNamespace,
     Wire,
     WireError,
+    compile_fields_from_wire,
     compile_fields_to_wire,
     compile_raw_string_form,
     from_wire,
@@ -34,6 +36,7 @@ from model.structs.catalog import (
     EnvoyExtension,
     ExposeConfig,
     MeshGatewayConfig,
+    PeeredServiceName,
     ServiceID,
     TransparentProxyConfig,
 )
@@ -90,6 +93,29 @@ class ServiceConfigRequest(Query, frozen=True):
     name: str = ""
     upstream_ids: list[ServiceID] | None = None
     upstreams: list[str] | None = None
+    upstream_service_names: Annotated[list[PeeredServiceName] | None, WIRE_OMIT] = None
+    knows_service_names: Annotated[bool, WIRE_OMIT] = False
+    """Whether the sender has the field `UpstreamServiceNames`, which is null for a proxy that lists no upstreams."""
+
+
+_request_writer = functools.cache(lambda: compile_fields_to_wire(ServiceConfigRequest))
+_request_reader = functools.cache(lambda: compile_fields_from_wire(ServiceConfigRequest))
+
+
+def _decode_service_config_request(value: Any) -> Any:
+    if isinstance(value, dict) and "UpstreamServiceNames" in value:
+        value = {**value, "KnowsServiceNames": True}
+    return _request_reader()(value)
+
+
+ServiceConfigRequest.WIRE_FORM = (lambda request: _request_writer()(request), _decode_service_config_request)
+
+
+class PeeredUpstreamConfig(Wire, frozen=True):
+    """Like `OpaqueUpstreamConfig`, in the form of Consul 1.15 and later."""
+
+    config: dict[str, Any] | None = None
+    upstream: PeeredServiceName = PeeredServiceName()
 
 
 class OpaqueUpstreamConfig(Wire, frozen=True):
@@ -112,7 +138,8 @@ class ServiceConfigResponse(Meta, frozen=True):
     mutual_tls_mode: Annotated[str, WIRE_OMIT] = ""
     proxy_config: dict[str, Any] | None = None
     transparent_proxy: TransparentProxyConfig = TransparentProxyConfig()
-    upstream_configs: dict[str, dict[str, Any] | None] | None = None
+    upstream_configs: Any = None
+    """A list of `PeeredUpstreamConfig`, or the settings by name; see `mesh.services.upstream_settings`."""
     upstream_id_configs: list[OpaqueUpstreamConfig] | None = None
 
 

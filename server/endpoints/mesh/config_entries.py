@@ -16,13 +16,13 @@ from mesh.entries.validation import check_namespace, normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
 from mesh.services import central_defaults
+from mesh.services.upstream_settings import list_requested, to_requested_form
 from model.budget import charge_by_size
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
 from model.kinds import SHARED_KINDS, EntryKind
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored
 from model.store.watches import Watch
-from model.structs.catalog import ServiceID
 from model.structs.config_entries import (
     GlobalRateLimitConfigEntry,
     ProxyConfigEntry,
@@ -193,16 +193,10 @@ def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: 
     entries, visited = context.fsm.store.config_entries, set[Stored]()
     namespace, authz = scope(context, args, args.namespace)
     authz.require("service", "read", args.name)
-    upstreams = args.upstream_ids or [ServiceID(name, namespace) for name in args.upstreams or ()]
+    upstreams = list_requested(args, namespace)
     lookup = readable_lookup(entries.lookup(watch, visited), authz, namespace)
     defaults = central_defaults.resolve_defaults(lookup, args.name, upstreams, args.mode, namespace)
-    if args.upstreams and not args.upstream_ids:  # The form that older agents send.
-        by_name = {
-            upstream_config.upstream.id: upstream_config.config
-            for upstream_config in defaults.upstream_id_configs or ()
-        }
-        defaults = msgspec.structs.replace(defaults, upstream_configs=by_name, upstream_id_configs=None)
-    return msgspec.structs.replace(defaults, index=entries.index_in(*visited))
+    return msgspec.structs.replace(to_requested_form(args, defaults), index=entries.index_in(*visited))
 
 
 @read("ConfigEntry.List")

@@ -112,7 +112,7 @@ def test_peer_upstreams_have_central_settings_and_prepared_queries_none() -> Non
     found = merged(proxy(upstreams=upstreams), ProxyConfigEntry(name="global", config={"protocol": "http"}), web)
     first, p, q, own = found.upstreams or ()
     assert first == query
-    assert p.config == {"connect_timeout_ms": 2, "protocol": "tcp"} and p.mesh_gateway.mode == "remote"
+    assert p.config == {"connect_timeout_ms": 2} and p.mesh_gateway.mode == "remote"
     assert q.config == {"connect_timeout_ms": 2}, "its protocol is the peer's business"
     assert own.config == {"connect_timeout_ms": 1, "protocol": "http"}
 

@@ -115,3 +115,13 @@ def test_the_mesh_may_allow_permissive_registrations(lictor_only, server):
     server.put("config", {"Kind": "mesh"})
     server.put("agent/service/register", {"Name": "central", "Port": 80, "Connect": {"SidecarService": {}}}, token)
     server.until(lambda: server.get("catalog/connect/central"))
+
+
+def test_a_caller_does_not_see_the_extensions_of_its_upstream(server):
+    arguments = {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": "-- secret"}
+    extensions = [{"Name": "builtin/lua", "Arguments": arguments}]
+    server.write_entry("service-defaults", "scripted", Protocol="http", EnvoyExtensions=extensions)
+    proxy = {"DestinationServiceName": "web", "Upstreams": [{"DestinationName": "scripted", "LocalBindPort": 9000}]}
+    server.put("agent/service/register", {"Kind": "connect-proxy", "Name": "caller", "Port": 80, "Proxy": proxy})
+    config = server.until(lambda: server.get("agent/service/caller")["Proxy"]["Upstreams"][0].get("Config"))
+    assert config == {"protocol": "http"}

@@ -1,0 +1,66 @@
+"""Seeded layers of central defaults give a proxy the same upstreams, whichever program its agent and servers are."""
+
+import random
+from functools import partial
+
+import pytest
+
+from tests.support.process import LICTOR
+from tests.support.tools import need_consul
+from tests.system.drop_in.lab import Lab
+
+PROXIES = 60
+
+
+def write_layers(server, agents, number):
+    generator = random.Random(number)
+
+    def some(**choices):
+        return {name: generator.choice(values) for name, values in choices.items() if generator.random() < 0.5}
+
+    gateways = [{"Mode": mode} for mode in ("none", "local", "remote")]
+    of_upstream = partial(some, MeshGateway=gateways, Protocol=("tcp", "http"), ConnectTimeoutMs=(100, 200, 300))
+    of_proxy = partial(some, MeshGateway=gateways, Mode=("direct", "transparent"))
+    overrides = [{"Name": "db", **of_upstream()}, {"Name": "db", "Peer": "far", **of_upstream()}]
+    section = some(Defaults=[of_upstream()], Overrides=[overrides])
+    server.write_entry("service-defaults", f"web{number}", UpstreamConfig=section, **of_proxy())
+    upstreams = [
+        {"DestinationName": name, "DestinationPeer": peer, "LocalBindPort": port}
+        | some(MeshGateway=gateways, Config=[some(protocol=["grpc"], connect_timeout_ms=[900])])
+        for port, (name, peer) in enumerate((("db", ""), ("db", "far"), ("cache", "")), 9000)
+    ]
+    proxy = {"DestinationServiceName": f"web{number}", **of_proxy(), **some(Upstreams=[upstreams])}
+    for agent in agents:
+        agent.put("agent/service/register", {"Kind": "connect-proxy", "Name": f"p{number}", "Port": 80, "Proxy": proxy})
+
+
+def read_upstreams(agent, number):
+    """Return the upstreams that have settings. lictor adds none for a peer that only an override names."""
+    agent.until(lambda: agent.get(f"agent/service/p{number}")["Proxy"].get("Config"))
+    found = {}
+    for upstream in agent.get(f"agent/service/p{number}")["Proxy"].get("Upstreams", ()):
+        config, peer = upstream.get("Config", {}), upstream.get("DestinationPeer")
+        settings = upstream["MeshGateway"].get("Mode"), config.get("protocol"), config.get("connect_timeout_ms")
+        if any(settings) and (upstream.get("LocalBindPort") or not peer):
+            found[upstream["DestinationName"], peer] = settings
+    return found
+
+
+@pytest.mark.parametrize("common", [{}, {"MeshGateway": {"Mode": "remote"}}])
+def test_upstreams_are_those_of_consul(common, tmp_path):
+    programs = need_consul(), LICTOR
+    with Lab(programs[0], tmp_path) as lab:
+        agents = []
+        for server_program, client_program in (programs, reversed(programs)):
+            lab.program = server_program
+            server = lab.start_server()
+            lab.program = client_program
+            client = lab.start_client(server)
+            server.write_entry("proxy-defaults", "global", Config={"protocol": "tcp"}, **common)
+            server.write_entry("service-defaults", "db", Protocol="http2")
+            for number in range(PROXIES):
+                write_layers(server, (server, client), number)
+            agents += server, client
+        for number in range(PROXIES):
+            expected, *others = (read_upstreams(agent, number) for agent in agents)
+            assert others == [expected] * 3, number
