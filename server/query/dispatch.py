@@ -1,6 +1,7 @@
 """Dispatch calls to endpoints: here, on the leader, or in another datacenter."""
 
 import functools
+import logging
 import time
 from collections.abc import Coroutine
 from typing import Any, Protocol
@@ -43,6 +44,8 @@ from server.query.routing import AT_FOLLOWER, CONFIRMED, FORWARD, ReadRoute, rou
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 from server.state.feature_gates import is_enabled
+
+log = logging.getLogger("lictor.acl")
 
 _WRITE_TIMES = {
     method: METRICS.sample(name)
@@ -257,6 +260,8 @@ async def _forward_to_datacenter(
     token = context.fsm.store.acl.token_by_secret(getattr(args, "token", ""))
     if token is not None and token.local:  # It is not valid there, so the call has the anonymous token's permissions.
         args = msgspec.structs.replace(args, token="")
+        if context.acl.is_local("") and not context.acl.authorizer("").allowed_some("service", "read"):
+            _warn_of_local_token(token.accessor_id)
     forwarding = ForwardingInfo(False, passed.datacenters + 1)
     last_error: ConnectionError | None = None
     for address in context.route(datacenter):
@@ -272,6 +277,12 @@ async def _forward_to_datacenter(
     if last_error is not None:
         raise RpcError(f"{FORWARDED}{last_error}")
     raise NoPathToDatacenter()
+
+
+@functools.lru_cache(4096)
+def _warn_of_local_token(accessor: str) -> None:
+    """Say once why a token finds nothing in other datacenters; its caller only gets empty lists."""
+    log.warning("a local token is anonymous in other datacenters, and sees no services there: accessorID=%s", accessor)
 
 
 def _unknown_method_error(method: str) -> RpcError:

@@ -123,7 +123,7 @@ class Lab(ExitStack):
             "performance": {"raft_multiplier": 1},
         }
         agent = LabAgent(folder, [], defaults | settings)
-        agent.program = (self.program,)
+        agent.program = self.program if isinstance(self.program, tuple) else (self.program,)
         agent.start()
         self.callback(agent.stop, signal.SIGKILL)
         return agent

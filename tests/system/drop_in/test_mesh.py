@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from tests.support.mesh import Mesh, Service, ask
+from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import free_ports
 from tests.support.waiting import until
 
@@ -141,3 +141,34 @@ def test_exposed_paths_listen_only_at_the_bind_address(mesh):
     mesh.service("confined", proxy={"Config": {"bind_address": "127.0.0.1"}, "Expose": {"Paths": paths}})
     until(lambda: ask(port, "/metrics") == (200, "metrics"))
     assert not is_listening("127.0.0.7", port)
+
+
+def test_subsets_are_reached_through_a_terminating_gateway(lictor_only, shared_lab, server, mesh):
+    versions = dict(zip(("v1", "v2"), free_ports(2), strict=True))
+    subsets = {version: {"Filter": f'Service.Meta.version == "{version}"'} for version in versions}
+    server.write_entry("service-resolver", "legacy", Subsets=subsets)
+    server.write_entry("terminating-gateway", "terminating-gateway", Services=[{"Name": "legacy"}])
+    for version in versions:
+        outside = Service(version)
+        mesh.callback(outside.shutdown)
+        instance = {"ID": version, "Service": "legacy", "Port": outside.server_port, "Meta": {"version": version}}
+        server.put("catalog/register", {"Node": "outside", "Address": "127.0.0.1", "Service": instance})
+        server.write_entry("service-resolver", version, Redirect={"Service": "legacy", "ServiceSubset": version})
+    start_gateway(server, mesh, "terminating-gateway")
+    client = shared_lab.start_client(server, ports={"grpc": free_ports(1)[0]})
+    with Mesh(client, client.folder / "mesh") as callers:
+        upstreams = [{"DestinationName": version, "LocalBindPort": port} for version, port in versions.items()]
+        callers.service("caller", proxy={"Upstreams": upstreams})
+        until(lambda: all(ask(port)[0] == 200 for port in versions.values()))
+        assert [answers(port, 10) for port in versions.values()] == [{"v1": 10}, {"v2": 10}]
+
+
+def test_intentions_apply_to_a_destination_in_another_case(server, mesh):
+    (port,) = free_ports(1)
+    mesh.service("LEDGER")
+    mesh.service("clerk", proxy={"Upstreams": [{"DestinationName": "LEDGER", "LocalBindPort": port}]})
+    others = {"Name": "*", "Action": "deny"}
+    server.write_entry("service-intentions", "ledger", Sources=[others])
+    until(lambda: ask(port)[0] == 403)
+    server.write_entry("service-intentions", "ledger", Sources=[{"Name": "clerk", "Action": "allow"}, others])
+    until(lambda: ask(port) == (200, "LEDGER"))
