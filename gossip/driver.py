@@ -45,7 +45,7 @@ from gossip.serf.snapshot import PoolSnapshot
 from gossip.streams import EnvelopeError, StreamMessage, StreamReader, error_message
 from gossip.transport import GatewayTransport, Transport
 from gossip.wire import GossipError
-from model.durable_files import write_atomically
+from model.durable_files import make_directory, write_atomically
 from model.go.errors import format_address
 from rpc.addresses import listen_hosts
 from rpc.streams import send
@@ -588,7 +588,7 @@ class Gossip:
             text, path = self._make_snapshot(), self._snapshot_path
             if text and path is not None:
                 try:
-                    path.parent.mkdir(parents=True, exist_ok=True)
+                    make_directory(path.parent)
                     await asyncio.to_thread(write_atomically, path, text.encode())
                 except OSError as error:
                     self._log.warning("cannot write the gossip snapshot: error=%s", error)

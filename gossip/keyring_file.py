@@ -5,7 +5,7 @@ from pathlib import Path
 
 from gossip.keyring import KeyringError, check_key
 from gossip.serf.key_queries import decode_key, encode_key
-from model.durable_files import write_atomically
+from model.durable_files import make_directory, write_atomically
 from model.go.errors import go_text
 
 MAX_BYTES = 1 << 20
@@ -40,5 +40,5 @@ def load(path: Path) -> list[bytes]:
 
 def save(path: Path, keys: list[bytes]) -> None:
     """Write the keys atomically: after a crash the file holds the old ones or the new ones. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(path.parent)
     write_atomically(path, json.dumps([encode_key(key) for key in keys], indent=2).encode())

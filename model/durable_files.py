@@ -37,6 +37,16 @@ def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     sync_directory(path.parent)
 
 
+def make_directory(path: Path, mode: int = 0o755) -> None:
+    """Create a directory and its parents if they are missing; whatever the umask, only the owner may write to them.
+
+    Raises OSError.
+    """
+    if path.parent != path and not path.parent.exists():
+        make_directory(path.parent)
+    path.mkdir(mode, exist_ok=True)
+
+
 def sync_directory(directory: Path) -> None:
     """Make the creation, renaming and deletion of files in a directory durable. Raises OSError."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -14,6 +14,7 @@ from agent.cli.commands.agent.start import describe_agent
 from agent.cli.help import describe_flag, format_flag
 from agent.cli.reference import ENVIRONMENT, EXIT_CODES
 from agent.config.version import CONSUL_VERSION, VERSION
+from model.durable_files import make_directory
 
 _ABOUT = f"""
 lictor replaces Consul {CONSUL_VERSION}: an agent runs on every host, and three or five of them are servers. They find
@@ -136,7 +137,7 @@ def main() -> int:
         print("usage: python -m agent.cli.manual DIRECTORY", file=sys.stderr)
         return 2
     directory = Path(sys.argv[1])
-    directory.mkdir(parents=True, exist_ok=True)
+    make_directory(directory)
     for name, text in generate_pages().items():
         (directory / name).write_text(text)
     return 0

@@ -14,7 +14,7 @@ from model.operating_system import sync_file
 def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, make_directories: bool = False) -> None:
     """Replace files, or remove those whose content is None. Raises OSError, leaving all files unchanged.
 
-    Without a `mode`, existing files keep theirs, and new ones get the default.
+    Without a `mode`, existing files keep theirs, and new ones are writable only by their owner.
     """
     drafts: dict[Path, Path] = {}
     with contextlib.ExitStack() as undo:
@@ -25,12 +25,12 @@ def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, mak
                 continue
             for directory in reversed(path.parents) if make_directories else ():
                 if not directory.exists():
-                    directory.mkdir()
+                    directory.mkdir(0o755)
                     undo.callback(_remove, directory)
             draft = drafts[path] = path.with_name(f"{path.name}.{os.getpid()}.tmp")
             _remove(draft)  # Left by a killed process with the same PID.
             keeps_mode = mode is None and path.exists()
-            _create(draft, data, 0o600 if keeps_mode else mode or 0o666, undo)
+            _create(draft, data, 0o600 if keeps_mode else mode or 0o644, undo)
             if keeps_mode:
                 draft.chmod(stat.S_IMODE(path.stat().st_mode))
         for number, path in enumerate(files, 1):

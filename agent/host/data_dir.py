@@ -10,7 +10,7 @@ import uuid
 from pathlib import Path
 
 from agent.config.settings import Config, ConfigError
-from model.durable_files import write_atomically
+from model.durable_files import make_directory, write_atomically
 from model.go.errors import go_text
 from server.raft.storage.directory import raft_directory
 
@@ -57,7 +57,7 @@ def _lock_directory(path: Path) -> int:
     """Lock a directory; returns the lock's file descriptor. Raises ConfigError."""
     lock = -1
     try:
-        path.mkdir(parents=True, exist_ok=True)
+        make_directory(path)
         lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:

@@ -4,6 +4,7 @@ import gc
 import os
 from pathlib import Path
 
+from model.durable_files import make_directory
 from model.go.errors import go_text
 
 
@@ -19,7 +20,7 @@ def write_pid_file(path: str) -> None:
     """Write this process's ID. Raises OSError with a readable text."""
     try:
         file = Path(path)
-        file.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(file.parent)
         file.write_text(f"{os.getpid()}")
     except OSError as error:
         raise OSError(f"could not create PID file: {go_text(error)}") from None

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from model.durable_files import sync_directory, write_atomically
+from model.durable_files import make_directory, sync_directory, write_atomically
 from model.go.errors import go_text
 from model.operating_system import sync_file
 
@@ -135,7 +135,7 @@ def _write_temporary(path: Path, data: bytes) -> str:
     try:
         descriptor = os.open(temporary, flags, 0o600)
     except FileNotFoundError:
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(path.parent)
         descriptor = os.open(temporary, flags, 0o600)
     try:
         try:

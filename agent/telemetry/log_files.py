@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from agent.telemetry.log_queue import QueuedHandler
+from model.durable_files import make_directory
 
 if TYPE_CHECKING:
     from agent.config.settings import LogFile
@@ -49,7 +50,7 @@ class RotatingFile:
         self._fixed_path = self._directory / name if keeps_name else None
         self._settings = settings
         self._mode = mode
-        self._directory.mkdir(parents=True, exist_ok=True)
+        make_directory(self._directory)
         self._open()
         self._prune()
 

@@ -41,7 +41,7 @@ class WorkloadListener:
         if not HAS_ABSTRACT_SOCKETS:
             raise OSError(errno.EEXIST, "the Workload API needs Linux")
         with contextlib.suppress(FileExistsError):
-            path.parent.mkdir()
+            path.parent.mkdir(0o755)
             path.parent.chmod(0o755)
         self._path, self._identities = path, identities
         self._socket = bind_unix(path, UnixSockets(mode=0o666))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from model.durable_files import sync_directory
+from model.durable_files import make_directory, sync_directory
 from model.operating_system import preallocate, sync_file_data
 
 SECTOR = 512
@@ -103,7 +103,7 @@ class PosixDirectory:
     def __init__(self, path: Path, sync_data: Callable[[int], None] = sync_file_data) -> None:
         self.path = path
         self._sync_data = sync_data
-        path.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_directory(path, 0o700)
 
     def names(self) -> list[str]:
         """See `Directory`."""

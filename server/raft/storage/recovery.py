@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from model.durable_files import write_atomically
+from model.durable_files import make_directory, write_atomically
 from server.raft.chunking import ChunkReassembler
 from server.raft.errors import ConfigurationError, CorruptLog, WrongServer
 from server.raft.protocol import messages as m
@@ -56,7 +56,7 @@ def claim_directory(directory: Path, server_id: str) -> str:
     Raises:
     WrongServer: it belongs to another one. CorruptLog: `identity.json` cannot be read. OSError.
     """
-    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_directory(directory, 0o700)
     log_directory = directory / "log"
     empty = not log_directory.is_dir() or not any(log_directory.iterdir())
     identity = _read_identity(directory, empty)

@@ -17,7 +17,7 @@ from typing import BinaryIO, Protocol
 
 import msgspec
 
-from model.durable_files import sync_directory
+from model.durable_files import make_directory, sync_directory
 from model.go.errors import go_text
 from model.operating_system import sync_file
 from server.raft.errors import CorruptLog
@@ -120,7 +120,7 @@ class DiskSnapshots:
         self.directory = self.temporary_directory = root
         if read_only:
             return
-        root.mkdir(parents=True, exist_ok=True)
+        make_directory(root)
         for leftover in root.glob("*.tmp"):
             shutil.rmtree(leftover, ignore_errors=True)
 

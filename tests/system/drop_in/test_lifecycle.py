@@ -186,3 +186,15 @@ def test_a_socket_does_not_inherit_the_group_of_its_directory(lab):
         path = Path(folder, "http.sock")
         lab.start_server(addresses={"http": f"127.0.0.1 unix://{path}"}, unix_sockets={"mode": "0660"})
         assert path.stat().st_gid == os.getegid()
+
+
+def test_only_the_owner_may_write_an_agents_data_whatever_the_umask(lab):
+    previous = os.umask(0)
+    try:
+        server = lab.start_server(data_dir=str(lab.folder / "new" / "data"))
+    finally:
+        os.umask(previous)
+    server.put("agent/service/register", {"Name": "web", "Check": {"TTL": "1h"}})
+    server.put("agent/check/pass/service:web")
+    paths = [lab.folder / "new", *(lab.folder / "new").rglob("*")]
+    assert [path for path in paths if path.stat().st_mode & 0o022] == []

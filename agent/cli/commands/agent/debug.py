@@ -20,6 +20,7 @@ from agent.cli.output import fail
 from agent.cli.progress import erase_progress, show_progress
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, status_error
+from model.durable_files import make_directory
 from model.go.durations import SECOND, format_duration
 from model.go.errors import go_text
 
@@ -75,10 +76,10 @@ def debug(flags: Flags) -> int:
     if PROFILES in requested:
         print("Go profiles (pprof) cannot be captured: lictor is not a Go program", flush=True)
     try:
-        output.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(output.parent)
         with tempfile.TemporaryDirectory(dir=output.parent, prefix=f".{output.name}-") as temporary_directory:
             bundle = Path(temporary_directory) / output.name
-            bundle.mkdir()
+            bundle.mkdir(0o755)
             index = {"AgentVersion": version, "Interval": rows[1][1], "Duration": rows[2][1], "Targets": targets}
             _write_json(bundle / "index.json", {"Version": 1, **index})
             _capture(api, flags, targets, bundle)

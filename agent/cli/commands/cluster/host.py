@@ -17,6 +17,7 @@ from agent.cli.output_files import write_files
 from agent.cli.stored_token import ADDRESS_FILE, TOKEN_FILE, StoredToken, find_user_directory
 from agent.config.load import read_files
 from agent.config.settings import Config, ConfigError
+from model.durable_files import make_directory
 from model.go.errors import format_address, go_text
 
 SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR = Path("/etc/lictor.d"), Path("/var/lib/lictor")
@@ -117,8 +118,8 @@ class Host:
         files[self.config_file] = self.compose(settings)  # Last: it marks the host as set up.
         owner = pwd.getpwnam(account) if account else None
         shutil.rmtree(self.backup_dir, ignore_errors=True)  # Its token is of an earlier cluster.
-        self.data_dir.mkdir(0o750 if owner else 0o700, parents=True, exist_ok=True)
-        self.ca_file.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(self.data_dir, 0o750 if owner else 0o700)
+        make_directory(self.ca_file.parent)
         write_files({path: text.encode() for path, text in files.items()}, 0o600)
         if owner is not None:
             os.chown(self.data_dir, owner.pw_uid, owner.pw_gid)
@@ -142,7 +143,7 @@ class Host:
 
     def set_aside(self) -> Path:
         """Move all that belongs to the host's identity into a new directory, which is returned. Raises OSError."""
-        (self.data_dir / _PREVIOUS).mkdir(0o700, parents=True, exist_ok=True)
+        make_directory(self.data_dir / _PREVIOUS, 0o700)
         directory = Path(tempfile.mkdtemp(prefix=time.strftime("%Y-%m-%d-"), dir=self.data_dir / _PREVIOUS))
         data = [path for path in self.data_dir.iterdir() if path.name not in _IGNORED_DATA]
         for path in filter(Path.exists, (*data, self.backup_dir, self.config_file, self.ca_file.parent)):
@@ -238,7 +239,7 @@ def _list_essentials(config: Config) -> dict[str, object]:
 def _write_token(directory: Path, token: StoredToken) -> Path:
     """Write a token's files. Another token is kept beside it, as it may be the only one of another cluster."""
     path = directory / TOKEN_FILE
-    directory.mkdir(0o700, parents=True, exist_ok=True)
+    make_directory(directory, 0o700)
     files = {path: f"{token.secret}\n".encode(), directory / ADDRESS_FILE: f"{token.address}\n".encode()}
     if path.exists() and (previous := path.read_bytes()) != files[path]:
         number = 1

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from agent.cli.commands.cluster.host import SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR, Host
 from agent.cli.errors import CommandError
 from eventloop.launcher import COMMAND_LINE, compose_command
-from model.durable_files import write_atomically
+from model.durable_files import make_directory, write_atomically
 
 STOP_TIMEOUT = 40.0
 _PRIVATE_VARIABLES = ("LICTOR_INVITATION", "CONSUL_NAMESPACE")
@@ -177,7 +177,7 @@ class BackgroundProcess:
 
     def start(self) -> None:
         if not self.is_running():
-            self._log.parent.mkdir(0o700, parents=True, exist_ok=True)
+            make_directory(self._log.parent, 0o700)
             self._process = self._spawn()
 
     def _spawn(self) -> subprocess.Popen[bytes]:

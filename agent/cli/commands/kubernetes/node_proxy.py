@@ -29,6 +29,7 @@ from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
 from mesh import naming
 from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
+from model.durable_files import make_directory
 from model.go.errors import format_address, go_text
 from rpc.addresses import has_ipv6
 from rpc.contexts import trusting_context
@@ -54,7 +55,7 @@ def run(flags: Flags) -> int:
         )
     state = Path(flags["state"])
     try:
-        state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(state, 0o700)
         if os.geteuid() == 0 and state.stat().st_uid != USER:
             state.chmod(0o700)
             os.chown(state, USER, USER)
