@@ -3,6 +3,8 @@
 import functools
 from typing import Annotated, Any
 
+import msgspec
+
 from model.codec.wire import (
     HIDDEN,
     OMIT,
@@ -245,6 +247,13 @@ def kind_of(entry: ConfigEntry) -> str:
     return entry.kind
 
 
+def with_kind(entry: Any) -> Any:
+    """Return an entry with its field `Kind`, which Consul leaves empty in the deletions of some kinds."""
+    if kind_of(entry):
+        return entry
+    return msgspec.structs.replace(entry, kind=str(KINDS_BY_TYPE[type(entry)]))
+
+
 def entry_class(kind: object) -> type[ConfigEntry]:
     """Return the struct for a kind of entry; raises WireError for an unknown kind."""
     cls = CONFIG_ENTRY_KINDS.get(kind) if isinstance(kind, str) else None
@@ -352,7 +361,7 @@ def _request_to_wire(value: ConfigEntryRequest) -> bytes:
         "Op": value.op,
         "Token": value.token,
     }
-    return pack_builtins(kind_of(value.entry)) + pack_builtins(body, _has_single_floats(value.entry))
+    return pack_builtins(kind_of(with_kind(value.entry))) + pack_builtins(body, _has_single_floats(value.entry))
 
 
 def _request_from_wire(value: object) -> ConfigEntryRequest:

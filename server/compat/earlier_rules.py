@@ -35,7 +35,7 @@ _CHAIN_KINDS = frozenset(
     (EntryKind.SERVICE_DEFAULTS, EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)
 )
 _GATEWAY_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
-_HTTP = frozenset(("http", "http2", "grpc"))
+HTTP_PROTOCOLS = frozenset(("http", "http2", "grpc"))
 _MAX_NESTED = 100
 _MAX_SPLITS = 2000
 _METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"))
@@ -52,8 +52,8 @@ def check_change(
     if kind in _GATEWAY_KINDS and entry is not None:
         _require(all(other == kind or lookup(other, name) is None for other in _GATEWAY_KINDS), "gateways share a name")
     if release >= Release.LIKE_CONSUL_1_16:
-        _check_providers(lookup, entries, kind, name, entry)
-        _check_plain_connections(lookup, kind, name, entry)
+        check_providers(lookup, entries, kind, name, entry)
+        check_plain_connections(lookup, kind, name, entry)
     elif kind == EntryKind.SERVICE_INTENTIONS:
         return
     if kind not in _CHAIN_KINDS and kind not in (
@@ -75,17 +75,17 @@ def check_change(
             _check_permitted(lookup_after, after, (name,))
         elif kind == EntryKind.PROXY_DEFAULTS:
             _check_permitted(lookup_after, after, {getattr(item, "name", "") for item in after})
-            if _common_protocol(lookup_after) == _common_protocol(lookup):
+            if common_protocol(lookup_after) == common_protocol(lookup):
                 return
         if kind == EntryKind.SERVICE_INTENTIONS:
             return
     protocols: dict[str, str] = {}
     for service in _affected_services(kind, name, after):
-        chain = _Chain(release, service, lookup_after, datacenter)
+        chain = ChainWalk(release, service, lookup_after, datacenter)
         protocols[service] = chain.protocol
         if release >= Release.LIKE_CONSUL_1_16 and not chain.is_default:
             for port in _ports(lookup_after, service):
-                _Chain(release, service, lookup_after, datacenter, port.name)
+                ChainWalk(release, service, lookup_after, datacenter, port.name)
     for gateway in after:
         if isinstance(gateway, IngressGatewayConfigEntry) and (
             kind != EntryKind.INGRESS_GATEWAY or gateway.name == name
@@ -164,7 +164,8 @@ def _required_providers(entry: ServiceIntentionsConfigEntry) -> list[str]:
     ]
 
 
-def _check_providers(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any) -> None:
+def check_providers(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any) -> None:
+    """Raise RpcError if an intention would lack its JWT provider."""
     if isinstance(entry, ServiceIntentionsConfigEntry):
         _require(
             all(lookup(EntryKind.JWT_PROVIDER, item) is not None for item in _required_providers(entry)),
@@ -177,7 +178,8 @@ def _check_providers(lookup: Lookup, entries: Iterable[Any], kind: str, name: st
         )
 
 
-def _check_plain_connections(lookup: Lookup, kind: str, name: str, entry: Any) -> None:
+def check_plain_connections(lookup: Lookup, kind: str, name: str, entry: Any) -> None:
+    """Raise RpcError if defaults become permissive although the mesh does not allow that."""
     if not isinstance(entry, ServiceConfigEntry | ProxyConfigEntry) or entry.mutual_tls_mode != "permissive":
         return
     before, mesh = lookup(kind, name), lookup(EntryKind.MESH, "mesh")
@@ -192,7 +194,7 @@ def _check_permitted(lookup: Lookup, entries: Iterable[Any], services: Iterable[
         if isinstance(entry, ServiceIntentionsConfigEntry) and entry.name in services:
             spoken = {_protocol_of(lookup, entry.name), *(port.protocol for port in _ports(lookup, entry.name))}
             plain = not any(source.permissions for source in entry.sources or ())
-            _require(plain or bool(spoken & _HTTP), "Permissions for a service that does not speak HTTP")
+            _require(plain or bool(spoken & HTTP_PROTOCOLS), "Permissions for a service that does not speak HTTP")
 
 
 def _ports(lookup: Lookup, service: str) -> Iterable[Any]:
@@ -214,11 +216,12 @@ def _check_listeners(
                 continue
             port = service.port if release >= Release.LIKE_CONSUL_1_16 else ""
             known_protocol = "" if port else protocols.get(service.name)
-            protocol = known_protocol or _Chain(release, service.name, lookup, datacenter, port).protocol
+            protocol = known_protocol or ChainWalk(release, service.name, lookup, datacenter, port).protocol
             _require(protocol == listener.protocol, "a listener of another protocol")
 
 
-def _references(entry: Any) -> set[str]:
+def list_references(entry: Any) -> set[str]:
+    """Return the services that a router, splitter or resolver names."""
     names: set[str] = set()
     if isinstance(entry, ServiceRouterConfigEntry):
         names = {route.destination.service for route in entry.routes or () if route.destination is not None}
@@ -242,7 +245,7 @@ def _affected_services(kind: str, name: str, entries: list[Any]) -> set[str]:
     services, pending = {name}, {name}
     while pending:
         pending = {
-            item.name for item in entries if kind_of(item) in _CHAIN_KINDS and _references(item) & pending
+            item.name for item in entries if kind_of(item) in _CHAIN_KINDS and list_references(item) & pending
         } - services
         services |= pending
     return services
@@ -267,10 +270,11 @@ def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release 
         )
         if protocol := next(named, defaults.protocol):
             return protocol
-    return _common_protocol(lookup)
+    return common_protocol(lookup)
 
 
-def _common_protocol(lookup: Lookup) -> str:
+def common_protocol(lookup: Lookup) -> str:
+    """Return the protocol of services without defaults."""
     common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     if isinstance(common, ProxyConfigEntry):
         protocol = (common.config or {}).get("protocol")
@@ -281,7 +285,7 @@ def _common_protocol(lookup: Lookup) -> str:
     return "tcp"
 
 
-class _Target(NamedTuple):
+class Target(NamedTuple):
     """The target of a resolver."""
 
     service: str
@@ -290,7 +294,7 @@ class _Target(NamedTuple):
     peer: str = ""
 
 
-class _Chain:
+class ChainWalk:
     """Walks the discovery chain of a service. Raises RpcError where its entries contradict each other."""
 
     def __init__(self, release: Release, name: str, lookup: Lookup, datacenter: str, port: str = "") -> None:
@@ -298,15 +302,17 @@ class _Chain:
         self.protocol = ""
         self.splits: dict[str, int] = {}
         """The number of parts of each splitter visited."""
-        self.resolved: set[_Target] = set()
-        self.routing = not port or _protocol_of(lookup, name, port) in _HTTP
+        self.resolved: set[Target] = set()
+        self.routing = not port or _protocol_of(lookup, name, port) in HTTP_PROTOCOLS
         router = lookup(EntryKind.SERVICE_ROUTER, name) if self.routing and not port else None
         if isinstance(router, ServiceRouterConfigEntry):
             self._route(router)
         else:
             self._split_or_resolve(name, ())
         advanced = isinstance(router, ServiceRouterConfigEntry) or bool(self.splits)
-        _require(not advanced or self.protocol in _HTTP, "routes or splits for a service that does not speak HTTP")
+        _require(
+            not advanced or self.protocol in HTTP_PROTOCOLS, "routes or splits for a service that does not speak HTTP"
+        )
         self.is_default = not advanced and self._resolver(name) is None
         """True if no entry routes requests."""
 
@@ -325,7 +331,7 @@ class _Chain:
             to = route.destination
             service = (to.service if to is not None else "") or self.name
             if to is not None and to.service_subset:
-                self._resolve(_Target(service, to.service_subset, self.datacenter))
+                self._resolve(Target(service, to.service_subset, self.datacenter))
             else:
                 self._split_or_resolve(service, ())
         self._split_or_resolve(self.name, ())
@@ -334,7 +340,7 @@ class _Chain:
         """Continue at a service without a subset; returns the number of parts that requests are split into there."""
         splitter = self.lookup(EntryKind.SERVICE_SPLITTER, service) if self.routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
-            self._resolve(_Target(service, "", self.datacenter))
+            self._resolve(Target(service, "", self.datacenter))
             return 1
         _require(service not in above, "splitters that lead to one another")
         if service in self.splits:
@@ -344,7 +350,7 @@ class _Chain:
         for split in splitter.splits or ():
             target_service = split.service or service
             if split.service_subset or target_service == service:
-                self._resolve(_Target(target_service, split.service_subset, self.datacenter))
+                self._resolve(Target(target_service, split.service_subset, self.datacenter))
                 parts += 1
             else:
                 parts += self._split_or_resolve(target_service, (*above, service))
@@ -352,16 +358,16 @@ class _Chain:
         self.splits[service] = parts
         return parts
 
-    def _resolve(self, place: _Target) -> None:
+    def _resolve(self, place: Target) -> None:
         place, entry = self._follow_redirects(place)
         if place not in self.resolved:
             self.resolved.add(place)
             if entry is not None and not place.peer:
                 self._check_failover(place, entry)
 
-    def _follow_redirects(self, place: _Target) -> tuple[_Target, ServiceResolverConfigEntry | None]:
+    def _follow_redirects(self, place: Target) -> tuple[Target, ServiceResolverConfigEntry | None]:
         """Follow redirects and fill in the default subset."""
-        seen: set[_Target] = set()
+        seen: set[Target] = set()
         while not place.peer:
             _require(place not in seen, "redirects that lead to one another")
             seen.add(place)
@@ -377,7 +383,7 @@ class _Chain:
             return place, entry
         return place, self._resolver(place.service)
 
-    def _redirect(self, place: _Target, entry: ServiceResolverConfigEntry) -> _Target:
+    def _redirect(self, place: Target, entry: ServiceResolverConfigEntry) -> Target:
         redirect = entry.redirect
         if redirect is None:
             return place
@@ -387,26 +393,28 @@ class _Chain:
         subset = redirect.service_subset or (place.subset if service == place.service else "")
         return place._replace(service=service, subset=subset, datacenter=redirect.datacenter or place.datacenter)
 
-    def _check_target(self, place: _Target, entry: ServiceResolverConfigEntry | None) -> None:
+    def _check_target(self, place: Target, entry: ServiceResolverConfigEntry | None) -> None:
         defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, place.service)
         if entry is not None and isinstance(defaults, ServiceConfigEntry) and defaults.external_sni:
             _require(not entry.subsets and not entry.failover, "subsets or failover with an external SNI")
         subsets = (entry.subsets if entry is not None else None) or {}
         _require(not place.subset or place.subset in subsets, "a subset that is not there")
 
-    def _check_failover(self, place: _Target, entry: ServiceResolverConfigEntry) -> None:
+    def _check_failover(self, place: Target, entry: ServiceResolverConfigEntry) -> None:
         definitions = entry.failover or {}
         definition = definitions.get(place.subset) or definitions.get("*")
-        for other in _failover_places(place, definition) if definition is not None else ():
+        for other in failover_places(place, definition) if definition is not None else ():
             if not other.peer:
                 self._follow_redirects(other)
 
 
-def _failover_places(place: _Target, definition: ServiceResolverFailover) -> list[_Target]:
-    def other(service: str, subset: str, datacenter: str, peer: str = "") -> _Target:
+def failover_places(place: Target, definition: ServiceResolverFailover) -> list[Target]:
+    """Return the targets that one fails over to."""
+
+    def other(service: str, subset: str, datacenter: str, peer: str = "") -> Target:
         service = service or place.service
         inherited = place.subset if service == place.service and not peer else ""
-        return _Target(service, subset or inherited, datacenter or place.datacenter, peer)
+        return Target(service, subset or inherited, datacenter or place.datacenter, peer)
 
     if definition.targets:
         return [other(item.service, item.service_subset, item.datacenter, item.peer) for item in definition.targets]

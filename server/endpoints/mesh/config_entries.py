@@ -41,6 +41,7 @@ from model.structs.config_rpc import (
     ServiceConfigRequest,
     ServiceConfigResponse,
     kind_of,
+    with_kind,
 )
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
@@ -99,12 +100,13 @@ def _may_be_any(kind: str, name: str) -> bool:
 
 def _place_entry(context: Context, args: ConfigEntryRequest) -> tuple[Any, Authorizer]:
     """Return the entry of a write with the namespace that it is for, and the caller's permissions there."""
-    kind, named = kind_of(args.entry), args.entry.namespace or args.namespace
+    entry = with_kind(args.entry)
+    kind, named = kind_of(entry), entry.namespace or args.namespace
     if kind in SHARED_KINDS:
         named = named or DEFAULT_NAMESPACE
-    namespace, authz = scope(context, args, named, _may_be_any(kind, entry_name(args.entry)))
+    namespace, authz = scope(context, args, named, _may_be_any(kind, entry_name(entry)))
     check_namespace(kind, namespace)
-    return msgspec.structs.replace(args.entry, namespace=namespace), authz
+    return msgspec.structs.replace(entry, namespace=namespace), authz
 
 
 async def _write(context: Context, authz: Authorizer, request: ConfigEntryRequest, checks_audit: bool = False) -> bool:

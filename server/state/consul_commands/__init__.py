@@ -5,7 +5,7 @@ did neither would bring deleted tokens back, and put refused intentions in force
 
     table      the commands
     catalog    nodes, services, checks and transactions
-    entries    configuration entries and intentions
+    entries    configuration entries and intentions, with `entry_rules`
     acl        tokens, policies, roles and binding rules
     sessions   sessions, locks and prepared queries
 """

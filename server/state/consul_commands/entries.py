@@ -4,13 +4,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mesh.entries.intentions import apply_change
 from model.errors import RpcError
 from model.kinds import EntryKind
 from model.names import EntryKey, find_spelling
 from model.structs.catalog import ServiceRef
-from model.structs.config_rpc import ConfigEntryRequest
+from model.structs.config_rpc import ConfigEntryRequest, with_kind
 from model.structs.intentions import IntentionRequest
+from server.compat import earlier_rules
 from server.state.config_entries import ConfigEntries, entry_key, entry_name
+from server.state.consul_commands.entry_rules import check_change
 from server.state.store import Store
 
 _STATUS_UPDATE = "upsert-with-status-cas"
@@ -19,35 +22,38 @@ _STATUS_UPDATE = "upsert-with-status-cas"
 
 def change_entry(store: Store, index: int, request: ConfigEntryRequest) -> bool:
     """Write or delete an entry; return whether that took effect. Raises RpcError."""
-    entries, entry = store.config_entries, request.entry
-    key = entry_key(entry)
-    old = _find_entry(entries, key)
+    entries, entry = store.config_entries, with_kind(request.entry)
+    old = _find_entry(entries, entry_key(entry))
     if request.op.endswith("-cas") and entry.modify_index != (old.modify_index if old is not None else 0):
         return False
-    operation = "upsert" if request.op == _STATUS_UPDATE else request.op.removesuffix("-cas")
-    if operation == "delete":
-        return entries.apply(index, replace(request, op=operation, entry=old or entry))
-    if old is not None and hasattr(old, "status") and request.op != _STATUS_UPDATE:
-        entry = replace(entry, status=old.status)
-    if old is not None and entry_key(old) != key:
-        entries.delete(index, entry_key(old))
-    entries.apply(index, replace(request, op=operation, entry=entry))
-    _set_indexes(entries, index, key, old)
+    if request.op in ("delete", "delete-cas"):
+        _delete(entries, index, old)
+    elif request.op in ("upsert", "upsert-cas", _STATUS_UPDATE):
+        if old is not None and hasattr(old, "status") and request.op != _STATUS_UPDATE:
+            entry = replace(entry, status=old.status)
+        _write(entries, index, old, entry)
+    else:
+        raise RpcError(f"invalid config entry operation type: {request.op}")
     return True
 
 
 def change_intention(store: Store, index: int, request: IntentionRequest) -> None:
     """Create, update, upsert or delete one intention. Raises RpcError."""
-    entries, mutation, old = store.config_entries, request.mutation, None
-    if mutation is not None and not mutation.id:
-        old = _find_entry(entries, EntryKey(EntryKind.SERVICE_INTENTIONS, mutation.destination.name, ""))
-        if old is not None:
-            request = replace(request, mutation=replace(mutation, destination=ServiceRef(old.name)))
-    if old is not None and request.op == "create" and not all(source.legacy_id for source in old.sources or ()):
-        raise RpcError("an intention with an ID cannot be added to those that were written by name")
-    entries.change_intention(index, request)
-    if old is not None and request.op == "upsert":
-        _set_indexes(entries, index, entry_key(old), old)
+    entries, mutation = store.config_entries, request.mutation
+    if mutation is None:  # It is about the table that held intentions before Consul 1.9.
+        entries.change_intention(index, request)
+        return
+    if (old := _find_entry(entries, EntryKey(EntryKind.SERVICE_INTENTIONS, mutation.destination.name, ""))) is not None:
+        if request.op == "create" and not all(source.legacy_id for source in old.sources or ()):
+            raise RpcError("an intention with an ID cannot be added to those that were written by name")
+        mutation = replace(mutation, destination=ServiceRef(old.name))
+    entry = apply_change(entries.changed_by(mutation), request.op, mutation, earlier_rules.check_intention)
+    if entry is None:
+        return
+    if entry.sources:
+        _write(entries, index, entries.rows.get(entry_key(entry)), entry)
+    else:
+        _delete(entries, index, entry)
 
 
 def _find_entry(entries: ConfigEntries, key: EntryKey) -> Any:
@@ -56,8 +62,19 @@ def _find_entry(entries: ConfigEntries, key: EntryKey) -> Any:
     return entries.get(key.kind, find_spelling(key.name, names))[0]
 
 
-def _set_indexes(entries: ConfigEntries, index: int, key: EntryKey, old: Any) -> None:
-    """Count a write as a change of `old` even if the content is the same: a later check-and-set has Consul's index."""
+def _delete(entries: ConfigEntries, index: int, old: Any) -> None:
     if old is not None:
+        check_change(entries.rows.by_key().items(), entry_key(old), None)
+        entries.delete(index, entry_key(old))
+
+
+def _write(entries: ConfigEntries, index: int, old: Any, entry: Any) -> None:
+    """Write an entry in the place of `old`, if there is one. Raises RpcError."""
+    key = entry_key(entry)
+    check_change(entries.rows.by_key().items(), key, entry)
+    if old is not None and entry_key(old) != key:
+        entries.delete(index, entry_key(old))
+    entries.put(index, entry)
+    if old is not None:  # Even the same content is a change: a later check-and-set has Consul's index.
         written, _ = entries.get(key.kind, key.name)
         entries.rows.put(replace(written, create_index=old.create_index, modify_index=index))

@@ -2,13 +2,14 @@
 
 import pytest
 
+from model.codec.wire import from_wire
 from model.commands import FROM_CONSUL, CommandType
 from model.errors import RpcError
 from model.structs import acl
 from model.structs.api_gateway import APIGatewayConfigEntry
 from model.structs.catalog import Node, ServiceRef, Weights
 from model.structs.config_entries import ServiceIntentionsConfigEntry
-from model.structs.config_rpc import ConfigEntryRequest
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest
 from model.structs.intentions import IntentionMutation, IntentionRequest, SourceIntention
 from model.structs.txn import TxnNodeOp, TxnOp, TxnRequest
 from tests.server.state.helpers import Machine, check, service
@@ -129,3 +130,41 @@ def test_services_are_validated(follower):
         follower.register("n1", service("db", meta={"consul-x": "1"}))
     follower.register("n1", service("web", weights=Weights(passing=0, warning=0)))
     assert [row.service.weights for row in follower.store.catalog.instances] == [Weights(passing=1, warning=1)]
+
+
+def write_entry(follower, kind, name, **fields):
+    follower.write("upsert", from_wire(CONFIG_ENTRY_KINDS[kind], {"Kind": kind, "Name": name, **fields}))
+
+
+def export(follower, name):
+    write_entry(follower, "exported-services", "default", Services=[{"Name": name, "Consumers": [{"Peer": "far"}]}])
+
+
+@pytest.mark.parametrize("exported", ["db", "*"])
+def test_an_export_that_consul_refused_is_not_in_force(follower, exported):
+    write_entry(follower, "service-resolver", "db", Failover={"*": {"Datacenters": ["dc2"]}})
+    with pytest.raises(RpcError, match="leaves the cluster"):
+        export(follower, exported)
+
+
+def test_an_exported_tcp_service_gets_no_new_target(follower):
+    export(follower, "db")
+    write_entry(follower, "service-resolver", "db", Failover={"*": {"Service": "spare"}})
+    with pytest.raises(RpcError, match="new target"):
+        write_entry(follower, "service-resolver", "db", Redirect={"Service": "vault"})
+
+
+def test_protocols_are_compared_by_the_rules_of_consul(follower):
+    listeners = [{"Port": 80, "Protocol": "tcp", "Services": [{"Name": "web"}]}]
+    write_entry(follower, "ingress-gateway", "edge", Listeners=listeners)
+    write_entry(follower, "service-defaults", "web", Protocol="http")
+    with pytest.raises(RpcError, match="another protocol"):
+        write_entry(follower, "service-router", "web")
+    with pytest.raises(RpcError, match="several protocols"):
+        write_entry(follower, "service-resolver", "alias", Redirect={"Service": "web"})
+
+
+def test_a_deletion_has_its_kind_only_in_the_envelope(follower):
+    write_entry(follower, "http-route", "admin")
+    follower.write("delete", CONFIG_ENTRY_KINDS["http-route"](name="admin"))
+    assert not follower.store.config_entries.rows

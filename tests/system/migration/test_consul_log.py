@@ -24,6 +24,7 @@ KINDS = ("service-intentions", "service-defaults", "service-resolver", "terminat
 LISTS = (
     *("acl/tokens", "acl/policies", "acl/roles", "acl/binding-rules", "session/list", "query", "kv/?recurse"),
     *("catalog/nodes", "health/state/any", *(f"config/{kind}" for kind in KINDS)),
+    *("config/service-splitter", "config/service-router", "config/ingress-gateway", "config/exported-services"),
 )
 
 
@@ -133,7 +134,9 @@ class Writer:
             stored = self.server.send("GET", f"config/api-gateway/{name}")
             index = json.loads(stored.text)["ModifyIndex"] if stored.status == 200 else 0
             listeners = [{"Name": "web", "Port": port, "Protocol": "http"}]
-            self.server.put(f"config?cas={index}", {"Kind": "api-gateway", "Name": name, "Listeners": listeners})
+            self.server.send(
+                "PUT", f"config?cas={index}", {"Kind": "api-gateway", "Name": name, "Listeners": listeners}
+            )
 
     def write_entries(self):
         pair = {"SourceName": self.name(), "DestinationName": self.name()}
@@ -160,6 +163,40 @@ class Writer:
 
         self.send_some(10, list_writes)
 
+    def write_routing(self):
+        """Consul compares an entry with the others only when it applies the command."""
+
+        def name():
+            return f"routed{self.group}{self.choice('xyz')}"
+
+        def list_writes():
+            protocol, target = self.choice(("tcp", "http", "http", "grpc")), {"Service": name()}
+            subset = target | {"ServiceSubset": self.choice(("", "v1"))}
+            permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+            parents, services = [{"Kind": "api-gateway", "Name": f"gateway{self.group}"}], [{"Name": name()}]
+            entries = [
+                *[("service-defaults", {"Protocol": protocol})] * 3,
+                ("service-defaults", {}),
+                ("service-resolver", {"Redirect": subset}),
+                ("service-resolver", {"Redirect": target | self.choice(({"Datacenter": "dc2"}, {"Peer": "far"}))}),
+                ("service-resolver", {"Subsets": {"v1": {}}, "DefaultSubset": self.choice(("", "v1"))}),
+                ("service-resolver", {"Failover": {"*": {"Targets": [target | {"Peer": "far"}]}}}),
+                ("service-resolver", {"Failover": {"*": self.choice((subset, {"Datacenters": ["dc2"]}))}}),
+                ("service-splitter", {"Splits": [{"Weight": 100, **subset}]}),
+                ("service-router", {"Routes": [{"Destination": subset}]}),
+                ("service-intentions", {"Sources": [{"Name": "web", "Permissions": permissions}]}),
+                ("ingress-gateway", {"Listeners": [{"Port": 80, "Protocol": protocol, "Services": services}]}),
+                ("http-route", {"Parents": parents, "Rules": [{"Services": services}]}),
+            ]
+            exports = {"Services": [{"Name": self.choice((name(), name(), "*")), "Consumers": [{"Peer": "far"}]}]}
+            return [
+                *(("PUT", "config", {"Kind": kind, "Name": name(), **fields}) for kind, fields in entries),
+                ("PUT", "config", {"Kind": "exported-services", "Name": "default", **exports}),
+                *[("DELETE", f"config/{self.choice(entries)[0]}/{name()}")] * 2,
+            ]
+
+        self.send_some(16, list_writes)
+
 
 def create_key():
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
@@ -178,6 +215,7 @@ def read_rows(server):
     """Return a line for each row. It is in lower case, as a row may keep another of the spellings that were written."""
     rows = [(path, row) for path in LISTS for row in server.get(path)]
     rows += [(row["Name"], row["Listeners"][0]["Port"]) for row in server.get("config/api-gateway")]
+    rows += [(row["Name"], row["Rules"][0]["Services"][0]["Name"]) for row in server.get("config/http-route")]
     for node in server.get("catalog/nodes"):
         services = server.get(f"catalog/node-services/{node['Node']}")["Services"] or ()
         rows += [(node["Node"], service) for service in services]
@@ -186,7 +224,7 @@ def read_rows(server):
     return sorted(line for line in lines if own_node not in line or line.startswith("session"))
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("LICTOR_LOG_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("LICTOR_LOG_SEEDS", "2"))))
 @pytest.mark.parametrize("source", ["log", "snapshot", "archive"])
 def test_lictor_gets_the_state_of_consul(source, seed, tmp_path):
     with Lab(need_consul(), tmp_path) as lab:
@@ -194,6 +232,7 @@ def test_lictor_gets_the_state_of_consul(source, seed, tmp_path):
         server.put(
             "acl/auth-method", {"Name": "logins", "Type": "jwt", "Config": {"JWTValidationPubKeys": [create_key()]}}
         )
+        server.write_entry("proxy-defaults", "global", Config={"protocol": "http" if seed % 2 else "tcp"})
         for group in range(GROUPS):
             writer = Writer(server, seed, group)
             writer.write_with_index()
@@ -201,6 +240,7 @@ def test_lictor_gets_the_state_of_consul(source, seed, tmp_path):
             writer.write_acls()
             writer.write_sessions()
             writer.write_entries()
+            writer.write_routing()
         expected = read_rows(server)
         archive = str(tmp_path / "consul.snap")
         if source != "log":  # This also leaves a snapshot in the data directory.

@@ -1,4 +1,4 @@
-"""Seeded layers of central defaults give a proxy the same upstreams, whichever program its agent and servers are."""
+"""Entries work alike whichever program the agents and the servers are. Needs a real Consul."""
 
 import random
 from functools import partial
@@ -64,3 +64,14 @@ def test_upstreams_are_those_of_consul(common, tmp_path):
         for number in range(PROXIES):
             expected, *others = (read_upstreams(agent, number) for agent in agents)
             assert others == [expected] * 3, number
+
+
+def test_a_client_of_consul_deletes_a_route(tmp_path):
+    consul = need_consul()
+    with Lab(LICTOR, tmp_path) as lab:
+        server = lab.start_server()
+        lab.program = consul
+        client = lab.start_client(server)
+        client.write_entry("http-route", "admin", Parents=[{"Kind": "api-gateway", "Name": "edge"}])
+        client.call("DELETE", "config/http-route/admin")
+        assert server.get("config/http-route") == []
