@@ -288,7 +288,7 @@ class Agent:
 
     def _make_cache(self) -> Cache:
         config = self.config
-        acl_ttl = config.acl.token_ttl if config.acl.enabled else None
+        acl_ttl = config.acl.cache_ttl if config.acl.enabled else None
         return Cache(
             self.delegate,
             time.monotonic,

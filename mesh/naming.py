@@ -49,7 +49,8 @@ def split_label(label: str) -> tuple[str, Stored]:
 
 
 def trust_domain_of(cluster_id: str, domain: str = TOP_LEVEL_DOMAIN) -> str:
-    return f"{cluster_id}.{domain}"
+    """Return a cluster's trust domain, in lower case as certificates have it."""
+    return f"{cluster_id}.{domain}".lower()
 
 
 # SPIFFE IDs

@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from pathlib import Path
 from typing import Any
 
 from eventloop.resolver import connection_target
@@ -27,10 +28,7 @@ async def dial(address: str, context: ssl.SSLContext | None = None, server_name:
         host, port = parse_endpoint(address)
     except ValueError as error:
         raise DialError(f"dial tcp: {error}") from None
-    tls_options: dict[str, Any] = {}
-    if context is not None:
-        name = tls_name(server_name or host)
-        tls_options = {"ssl": context, "server_hostname": name, "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT}
+    tls_options = _tls_options(context, server_name or host)
     try:
         options = await connection_target(host, port)
         return await open_connection(asyncio.get_running_loop().create_connection, **options, **tls_options)
@@ -40,3 +38,18 @@ async def dial(address: str, context: ssl.SSLContext | None = None, server_name:
         raise DialError(dial_text("tcp", await describe_address(host, port, error), error)) from None
     except ValueError as error:  # An invalid server name.
         raise DialError(f"tls: {error}", tls=True) from None
+
+
+async def dial_unix(path: Path, context: ssl.SSLContext | None, server_name: str) -> Connection:
+    """Like `dial`, for a Unix socket. Raises DialError, and ValueError for an invalid path or name."""
+    connect = asyncio.get_running_loop().create_unix_connection
+    try:
+        return await open_connection(connect, path=str(path), **_tls_options(context, server_name))
+    except OSError as error:
+        raise DialError(dial_text("unix", str(path), error), tls=isinstance(error, ssl.SSLError)) from None
+
+
+def _tls_options(context: ssl.SSLContext | None, server_name: str) -> dict[str, Any]:
+    if context is None:
+        return {}
+    return {"ssl": context, "server_hostname": tls_name(server_name), "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT}

@@ -2,6 +2,7 @@
 
 import asyncio
 from http import HTTPStatus
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -29,6 +30,7 @@ from rpc.grpc.frames import GracefulGoAwayFilter
 
 SERVING = 1
 _SERVING_STATUSES = {0: "UNKNOWN", 2: "NOT_SERVING", 3: "SERVICE_UNKNOWN"}
+_UNIX = "unix:"
 MAX_MESSAGE = 65536
 _MAX_TIMEOUT_VALUE = 99_999_999
 _STATUS_NAMES = (
@@ -141,7 +143,8 @@ class HealthCall:
             self._response_headers.get("content-type", ""),
         )
         code = self._response_headers.get("grpc-status", "")
-        if not code.isdecimal():
+        is_grpc = http_status == "200" and content_type.lower().startswith("application/grpc")
+        if not code.isdecimal() or (code == "0" and not is_grpc):
             number = int(http_status) if http_status.isdecimal() else 0
             if number == 200:
                 return format_status(2, f'received unexpected content-type "{content_type}"')
@@ -159,19 +162,25 @@ class HealthCall:
         return f"gRPC {self._target} serving status: {_SERVING_STATUSES.get(status, status)}"
 
 
+def _is_socket(address: str) -> bool:
+    """Return whether an address is `unix:PATH`, whose slashes are escaped, and not a port of the host `unix`."""
+    return address.startswith(_UNIX) and not address.removeprefix(_UNIX).isdecimal()
+
+
 async def probe_grpc(check: CheckType, tools: ProbeContext) -> Result:
     """Run a gRPC check once; the part of the target after the first `/` is the name of the service."""
     address, _, service = check.grpc.partition("/")
     seconds = probe_timeout(check)
     server_name = tools.server_name(check, "") if check.grpc_use_tls else ""
-    call = HealthCall(address, service, check.grpc_use_tls, seconds, server_name)
+    path = Path(unquote(address.removeprefix(_UNIX))) if _is_socket(address) else None
+    call = HealthCall(address, service, check.grpc_use_tls, seconds, server_name or ("localhost" if path else ""))
     try:
         context, name = None, ""
         if check.grpc_use_tls:
             context = tools.tls_context(check, "h2")
-            name = tools.server_name(check, split_address(address)[0])
+            name = tools.server_name(check, "localhost" if path else split_address(address)[0])
         async with asyncio.timeout(seconds):
-            await run_exchange(call, address, context, name)
+            await run_exchange(call, path or address, context, name)
     except TimeoutError:
         return CRITICAL, format_status(4, "context deadline exceeded")
     except (DialError, OSError, ValueError) as error:

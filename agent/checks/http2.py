@@ -2,9 +2,10 @@
 
 import asyncio
 import ssl
+from pathlib import Path
 from typing import Protocol
 
-from agent.checks.dial import dial
+from agent.checks.dial import dial, dial_unix
 from http_client.response import ExchangeError
 
 MAX_RECEIVED = 1 << 20
@@ -28,12 +29,17 @@ class Exchange(Protocol):
         """Fail the exchange because the connection is closed."""
 
 
-async def run_exchange(exchange: Exchange, address: str, context: ssl.SSLContext | None, server_name: str) -> None:
-    """Run an exchange with the server at `host:port` until it is finished. The caller sets the timeout.
+async def run_exchange(
+    exchange: Exchange, address: str | Path, context: ssl.SSLContext | None, server_name: str
+) -> None:
+    """Run an exchange with `host:port` or a Unix socket until it is finished. The caller sets the timeout.
 
     Raises DialError when the connection fails.
     """
-    connection = await dial(address, context, server_name)
+    if isinstance(address, Path):
+        connection = await dial_unix(address, context, server_name)
+    else:
+        connection = await dial(address, context, server_name)
     received = 0
     try:
         connection.write(exchange.start())

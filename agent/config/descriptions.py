@@ -84,8 +84,8 @@ KEYS: dict[str, tuple[object, str]] = {
         "control](acl.md#use-acls-in-several-datacenters).",
     ),
     "acl.enabled": (False, "Enables ACLs. Set it on all agents; see [Access control](acl.md)."),
-    "acl.policy_ttl": ("30s", ""),
-    "acl.role_ttl": ("0s", ""),
+    "acl.policy_ttl": ("30s", "Replaces `acl.token_ttl` if it is shorter: a token is cached with its policies."),
+    "acl.role_ttl": ("0s", "Replaces `acl.token_ttl` if it is shorter, and not 0."),
     "acl.token_ttl": (
         "30s",
         "How long a client agent, or a server in another datacenter, caches a token's permissions.",

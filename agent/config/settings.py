@@ -275,6 +275,11 @@ class AclConfig(msgspec.Struct, frozen=True):
     default_intention_policy: str = ""
     """The policy for connections that match no intention; "" falls back to `default_policy`."""
 
+    @property
+    def cache_ttl(self) -> float:
+        """Seconds for which a token is cached with its policies and roles. A `role_ttl` of 0 does not count."""
+        return min(self.token_ttl, self.policy_ttl, self.role_ttl or self.token_ttl)
+
 
 class Config(msgspec.Struct, frozen=True):
     """The complete configuration of an agent."""

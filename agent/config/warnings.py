@@ -16,14 +16,11 @@ from rpc.contexts import can_choose_groups, find_skipped_authorities
 
 _ENTERPRISE = "it belongs to Consul Enterprise"
 _NO_GRPC = "gRPC connections use TCP keep-alive"
-_SINGLE_TOKEN_TTL = "a token's permissions are cached as a whole, for acl.token_ttl"
 _HTTP_TIMEOUT = "lictor's limits on slow clients are fixed"
 _XDS_BALANCING = "servers always balance the streams of dataplanes"
 IGNORED_KEYS: dict[str, str] = {
     "acl.disabled_ttl": "each agent's own configuration determines whether ACLs are enabled",
     "acl.msp_disable_bootstrap": _ENTERPRISE,
-    "acl.policy_ttl": _SINGLE_TOKEN_TTL,
-    "acl.role_ttl": _SINGLE_TOKEN_TTL,
     "acl.tokens.managed_service_provider": _ENTERPRISE,
     "audit.rpc_enabled": "the audit log records requests of the HTTP API only",
     "auto_config.authorization.static.allow_reuse": "an intro token can always be used again, as in Consul",

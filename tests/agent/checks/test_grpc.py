@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import tempfile
 from pathlib import Path
+from urllib.parse import quote
 
+import grpc
 import pytest
-from grpc_health.v1 import health_pb2
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
@@ -171,6 +174,8 @@ SERVING = b"\0\0\0\0\2\x08\1"
     ("headers", "body", "trailers", "problem"),
     [
         (GRPC, SERVING, [("grpc-status", "0")], ""),
+        ([(":status", "503"), GRPC[1]], SERVING, [("grpc-status", "0")], "rpc error: code = Unavailable"),
+        ([GRPC[0], ("content-type", "text/html")], SERVING, [("grpc-status", "0")], "rpc error: code = Unknown"),
         (GRPC, b"\0\0\0\0\0", [("grpc-status", "0")], "gRPC a:1 serving status: UNKNOWN"),
         (GRPC, b"", [("grpc-status", "5"), ("grpc-message", "a%20b")], "rpc error: code = NotFound desc = a b"),
         ([*GRPC, ("grpc-status", "12")], b"", [], "rpc error: code = Unimplemented desc = "),
@@ -243,8 +248,22 @@ def test_unusual_headers_do_not_fail_a_call() -> None:
     server = H2Connection(H2Configuration(False, validate_outbound_headers=False, normalize_outbound_headers=False))
     server.initiate_connection()
     server.receive_data(call.start())
-    server.send_headers(1, [(b":status", b"200"), (b"connection", b"keep-alive"), (b"server", b"caf\xe9 ")])
+    server.send_headers(1, [*GRPC, (b"connection", b"keep-alive"), (b"server", b"caf\xe9 ")])
     server.send_data(1, b"\0\0\0\0\2\x08\1")
     server.send_headers(1, [("grpc-status", "0")], end_stream=True)
     call.receive(server.data_to_send())
     assert call.problem == ""
+
+
+async def test_a_target_may_be_a_unix_socket():
+    server = grpc.aio.server()
+    health_pb2_grpc.add_HealthServicer_to_server(health.aio.HealthServicer(), server)
+    with tempfile.TemporaryDirectory() as folder:
+        check = a_check(GRPC="unix:" + quote(f"{folder}/health.sock", safe=""))
+        assert "dial unix" in (await probe_grpc(check, ProbeContext()))[1]
+        server.add_insecure_port(f"unix:{folder}/health.sock")
+        await server.start()
+        try:
+            assert (await probe_grpc(check, ProbeContext()))[0] == "passing"
+        finally:
+            await server.stop(0)

@@ -19,3 +19,9 @@ def test_removing_an_own_key_retires_its_root(lab):
         generated = configure(**without_key)
         assert generated != own
         assert configure(LeafCertTTL="24h") == generated
+
+
+def test_a_trust_domain_is_in_lower_case(lab):
+    cluster_id = "11111111-2222-3333-4444-55555555AAAA"
+    server = lab.start_server(connect={"enabled": True, "ca_config": {"cluster_id": cluster_id}})
+    assert server.until(lambda: server.get("connect/ca/roots")["TrustDomain"]) == f"{cluster_id.lower()}.consul"

@@ -125,3 +125,12 @@ def test_a_caller_does_not_see_the_extensions_of_its_upstream(server):
     server.put("agent/service/register", {"Kind": "connect-proxy", "Name": "caller", "Port": 80, "Proxy": proxy})
     config = server.until(lambda: server.get("agent/service/caller")["Proxy"]["Upstreams"][0].get("Config"))
     assert config == {"protocol": "http"}
+
+
+def test_a_client_follows_a_changed_policy_within_the_ttl_of_policies(server, lab):
+    client = lab.start_client(server, node_name="caching", acl=acl_settings(token_ttl="1h", policy_ttl="1s"))
+    token = server.create_token('agent_prefix "" { policy = "read" }')
+    client.get("agent/self", token)
+    (policy,) = server.get("acl/token/self", token)["Policies"]
+    server.put(f"acl/policy/{policy['ID']}", policy)
+    client.until(lambda: client.send("GET", "agent/self", token=token).status == 403)

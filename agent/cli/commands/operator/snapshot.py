@@ -168,7 +168,7 @@ def _is_of_other_cluster(api: ApiClient, source: BinaryIO) -> bool:
         return False
     with contextlib.suppress(ApiError):  # The mesh is off.
         if origin.cluster_id and (trust_domain := api.get("/v1/connect/ca/roots")["TrustDomain"]):
-            return not trust_domain.startswith(origin.cluster_id)
+            return not trust_domain.lower().startswith(origin.cluster_id.lower())
     return api.token not in origin.tokens
 
 

@@ -78,7 +78,7 @@ def _addresses(config: Config) -> dict[str, Any]:
         "SerfPortLAN": ports.serf_lan,
         "SerfPortWAN": ports.serf_wan,
         "ServerPort": ports.server,
-        "TaggedAddresses": config.tagged_addresses,
+        "TaggedAddresses": without_secrets(config.tagged_addresses),
         "TranslateWANAddrs": config.translate_wan_addrs,
         "UnixSocketGroup": _format_number(config.unix_sockets.group),
         "UnixSocketMode": _format_number(config.unix_sockets.mode, "o"),
@@ -156,7 +156,7 @@ def _cluster(config: Config, node_id: str) -> dict[str, Any]:
         "LeaveDrainTime": _duration(config.leave_drain_time),
         "LeaveOnTerm": config.leave_on_terminate,
         "NodeID": node_id,
-        "NodeMeta": config.node_meta,
+        "NodeMeta": without_secrets(config.node_meta),
         "NodeName": config.node_name,
         "PidFile": config.pid_file,
         "PrimaryDatacenter": config.primary_datacenter or config.datacenter,
@@ -351,7 +351,7 @@ def _ui(config: Config) -> dict[str, Any]:
     ui, proxy = config.ui_settings, config.metrics_proxy
     return {
         "ContentPath": config.ui_path,
-        "DashboardURLTemplates": ui.dashboard_url_templates,
+        "DashboardURLTemplates": without_secrets(ui.dashboard_url_templates),
         "Dir": ui.folder,
         "Enabled": config.ui,
         "MetricsProvider": ui.metrics_provider,
