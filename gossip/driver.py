@@ -126,6 +126,8 @@ class Gossip:
         self._buffered = 0
         self._tick_seconds = min(MAX_TICK, max(MIN_TICK, settings.timing.gossip_interval / 4))
         self._last_snapshot = PoolSnapshot()
+        self._snapshot_text = ""
+        """The snapshot that was last read or made, without the members that `force-leave` has removed since."""
         self._next_snapshot = math.inf
         self._large_streams = 0
         self._write_lock = asyncio.Lock()
@@ -435,6 +437,8 @@ class Gossip:
         elif isinstance(output, Notice):
             self._notices.report(output, time.monotonic())
         else:
+            if isinstance(output, MemberEvent) and output.is_forced:
+                self._snapshot_text = serf_snapshot.without_member(self._snapshot_text, output.member.name)
             is_urgent = self.size <= serf_snapshot.MAX_WRITTEN or not isinstance(output, MemberEvent)
             delay = SNAPSHOT_INTERVAL if is_urgent else LARGE_POOL_SNAPSHOT_INTERVAL
             self._next_snapshot = min(self._next_snapshot, time.monotonic() + delay)
@@ -579,6 +583,7 @@ class Gossip:
                 text = file.read(serf_snapshot.MAX_BYTES).decode("utf-8", "replace")
         except OSError:
             return
+        self._snapshot_text = text
         snapshot = self._last_snapshot = serf_snapshot.parse(text, self._rejoin_after_leave)
         self.core.restore_clocks(snapshot.clock, snapshot.event_clock, snapshot.query_clock)
 
@@ -587,6 +592,7 @@ class Gossip:
         async with self._write_lock:
             text, path = self._make_snapshot(), self._snapshot_path
             if text and path is not None:
+                self._snapshot_text = text
                 try:
                     make_directory(path.parent)
                     await asyncio.to_thread(write_atomically, path, text.encode())
@@ -599,7 +605,7 @@ class Gossip:
             return ""
         core = self._core
         if not core.has_live_peers and self._snapshot_path.exists() and not self._left:
-            return ""  # Alone after a network failure: the old snapshot is more useful than an empty one.
+            return self._snapshot_text  # Alone after a network failure, the old one is more useful than an empty one.
         others = core.pool.random_nodes(serf_snapshot.MAX_WRITTEN, lambda node: not node.is_gone)
         names = sorted({node.name for node in others} | core.pool.servers)
         return serf_snapshot.format_snapshot(filter(None, map(core.member, names)), core.name, core.clocks, self._left)

@@ -59,3 +59,8 @@ def format_snapshot(members: Iterable[Member], own_name: str, clocks: tuple[int,
     if has_left:
         lines.append("leave")
     return "\n".join(lines) + "\n"
+
+
+def without_member(text: str, name: str) -> str:
+    """Return a snapshot that does not lead to a member."""
+    return "\n".join(line for line in text.split("\n") if line.rpartition(" ")[0] != f"alive: {name}")

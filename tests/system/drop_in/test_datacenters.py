@@ -192,6 +192,7 @@ def test_a_datacenter_that_was_removed_is_not_joined_again(lab, options):
     far = lab.start_server(datacenter="dc2", node_name="far")
     near = lab.start_server(retry_join_wan=[far.address("serf_wan")], retry_interval_wan="100ms", gossip_wan=gossip)
     near.until(lambda: list_statuses() == [ALIVE])
+    time.sleep(1)  # Until it has stored its members.
     far.stop(signal.SIGKILL)
     near.until(lambda: list_statuses() == [FAILED])
     near.put(f"agent/force-leave/far.dc2?{options}")
@@ -200,3 +201,7 @@ def test_a_datacenter_that_was_removed_is_not_joined_again(lab, options):
         with pytest.raises(TimeoutError):
             for _ in range(2):  # An attempt may have been under way.
                 listener.accept()[0].close()
+        near.stop()
+        near.restart(retry_join_wan=[])
+        with pytest.raises(TimeoutError):
+            listener.accept()
