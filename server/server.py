@@ -63,6 +63,7 @@ from server.autopilot.health import Autopilot
 from server.bootstrap import Bootstrap
 from server.certificate_authority.authority import CertificateAuthority
 from server.changes.history import ChangeHistory
+from server.compat.bound_gateways import hide_bound_services
 from server.compat.older_servers import find_older_servers
 from server.endpoints.acl.removals import REMOVED, query_removal
 from server.endpoints.grpc.peering import peering_calls
@@ -526,7 +527,7 @@ class Server(GossipPools):
         usage = USAGE.get()
         if usage is not None:
             passed = ForwardingInfo(passed.final, passed.datacenters, usage.address, passed.is_own)
-        return await self.pool.call(address, method, args, passed=passed)
+        return hide_bound_services(args, await self.pool.call(address, method, args, passed=passed))
 
     def _find_log_format(self, address: str) -> int | None:
         members = [*self.lan_servers(), *(self.wan.gossip.members() if self.wan is not None else ())]

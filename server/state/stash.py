@@ -18,9 +18,9 @@ from model.commands import CommandType, Record
 from model.compat.consul_support import ENTRY_KINDS, find_dropped, without_dropped
 from model.store.tables import Table
 from model.structs.acl import ACLBindingRule, ACLRole, ACLToken
-from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.operator import SystemMetadataEntry
+from server.compat.bound_gateways import without_bound_services
 from server.state.config_entries import entry_key, entry_name
 from server.state.store import Store
 
@@ -48,7 +48,7 @@ def archive_records(store: Store, records: dict[CommandType, Record]) -> dict[Co
     entries, metadata = store.config_entries.rows, store.metadata.rows
     captured = [table.snapshot() for table in (entries, store.acl.tokens, store.acl.roles, store.acl.rules)]
     stashed = (_encode(row) for rows in captured for row in rows if _needs_stash(row))
-    restorable = (_for_consul(entry) for entry in entries.snapshot() if kind_of(entry) in ENTRY_KINDS)
+    restorable = (without_bound_services(entry) for entry in entries.snapshot() if kind_of(entry) in ENTRY_KINDS)
     replaced: dict[CommandType, Iterable[Any]] = {
         CommandType.CONFIG_ENTRY: restorable,
         CommandType.SYSTEM_METADATA: itertools.chain(metadata.snapshot(), stashed),
@@ -61,19 +61,9 @@ def _is_entry(row: Any) -> bool:
 
 
 def _needs_stash(row: Any) -> bool:
-    if _is_entry(row) and (kind_of(row) not in ENTRY_KINDS or _for_consul(row) is not row):
+    if _is_entry(row) and (kind_of(row) not in ENTRY_KINDS or without_bound_services(row) is not row):
         return True
     return bool(find_dropped(row))
-
-
-def _for_consul(entry: Any) -> Any:
-    """Return an entry without the map that Consul encodes differently, with structs as keys.
-
-    Consul's leader fills the map again.
-    """
-    if isinstance(entry, BoundAPIGatewayConfigEntry) and entry.services:
-        return msgspec.structs.replace(entry, services=None)
-    return entry
 
 
 def _encode(row: Any) -> SystemMetadataEntry:

@@ -45,6 +45,7 @@ from model.structs.config_rpc import (
 )
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
+from server.compat.bound_gateways import hide_bound_services
 from server.compat.dialects import restore_dialect
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
@@ -186,7 +187,8 @@ def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> Config
     require_read(authz, args.kind, args.name, namespace)
     entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch, namespace)
     entry = next(iter(hide_audited([restore_dialect(context.fsm.store, entry)], args.knows_audit)), None)
-    return ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
+    reply = ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
+    return hide_bound_services(args, reply)
 
 
 @read("ConfigEntry.ResolveServiceConfig")
@@ -209,13 +211,17 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
         raise _filter_error(args.kind)
     namespace, authz = _read_scope(context, args, may_be_any=True)
     entries, index = context.fsm.store.config_entries.list_kind(args.kind, watch, namespace)
+
+    def reply(seen: list[Any], hidden: bool) -> IndexedConfigEntries:
+        rows = _for_reply(context.fsm.store, seen)
+        result = IndexedConfigEntries(kind=args.kind, entries=rows, index=index, results_filtered_by_acls=hidden)
+        return hide_bound_services(args, result)
+
     return Selection(
         authz,
         hide_audited(entries, args.knows_audit),
         lambda entry: _can_read(authz, entry),
-        lambda seen, hidden: IndexedConfigEntries(
-            kind=args.kind, entries=_for_reply(context.fsm.store, seen), index=index, results_filtered_by_acls=hidden
-        ),
+        reply,
         kind=ServiceConfigEntry,
         expression=args.filter,
         hides_name=_may_hide(authz, namespace, args.kind),
@@ -255,6 +261,7 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
     matches = hide_audited((entry for entry in entries if not kinds or kind_of(entry) in kinds), args.knows_audit)
     seen = [entry for entry in matches if _can_read(authz, entry)]
     hidden = len(seen) < len(matches) or _may_hide(authz, namespace, "")
-    return IndexedGenericConfigEntries(
+    reply = IndexedGenericConfigEntries(
         entries=_for_reply(context.fsm.store, seen), index=index, results_filtered_by_acls=hidden
     )
+    return hide_bound_services(args, reply)

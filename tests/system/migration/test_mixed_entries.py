@@ -75,3 +75,23 @@ def test_a_client_of_consul_deletes_a_route(tmp_path):
         client.write_entry("http-route", "admin", Parents=[{"Kind": "api-gateway", "Name": "edge"}])
         client.call("DELETE", "config/http-route/admin")
         assert server.get("config/http-route") == []
+
+
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+def test_a_client_of_consul_reads_the_routes_of_a_gateway(datacenter, tmp_path):
+    """In dc2, lictor's server passes on the reply of Consul's."""
+    consul = need_consul()
+    with Lab(LICTOR, tmp_path) as lab:
+        owner = server = lab.start_server()
+        lab.program = consul
+        client = lab.start_client(server)
+        if datacenter == "dc2":
+            owner = lab.start_server(datacenter="dc2", retry_join_wan=[server.address("serf_wan")])
+        owner.write_entry("api-gateway", "edge", Listeners=[{"Name": "db", "Port": 5432, "Protocol": "tcp"}])
+        owner.write_entry(
+            "tcp-route", "db", Parents=[{"Kind": "api-gateway", "Name": "edge"}], Services=[{"Name": "db"}]
+        )
+        path = f"config/bound-api-gateway/edge?dc={datacenter}"
+        server.until(lambda: server.get(path)["Services"])
+        assert client.get(path)["Listeners"][0]["Routes"][0]["Name"] == "db"
+        assert len(client.get(path.replace("/edge", ""))) == 1

@@ -82,7 +82,8 @@ async def read(request: ApiRequest) -> ApiResponse:
         )
     if kind not in CONFIG_ENTRY_KINDS:
         raise HttpError(500, f"invalid config entry kind: {kind}")
-    options = {**request.query_options(), "knows_audit": kind == EntryKind.SERVICE_INTENTIONS}
+    has_hidden_parts = kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.BOUND_API_GATEWAY)
+    options = {**request.query_options(), "knows_audit": has_hidden_parts}
     if name is None:
         return await request.answer(
             "ConfigEntry.List",
