@@ -416,6 +416,7 @@ class Listeners:
         try:
             if listening is None and listener.host_name and (address := await find_own_address(listener.host_name)):
                 listening = _open_socket(msgspec.structs.replace(listener, address=address, is_dual_stack=False))
+                log.info("%s listens only at its host name: address=%s", listener.name, address)
             self.ports[listener.name] = opened.open(listening)
         except OSError as error:
             if listener.direction == "inbound":

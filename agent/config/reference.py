@@ -92,16 +92,19 @@ Neither a reload nor a restart renews an unchanged TTL check; its `status` is on
 
 ## Services
 
+These are the fields of a `service` block. The API takes them as `SocketPath` and so on, and needs both weights.
+
 | Field | Meaning |
 |---|---|
 | `name`, `id` | The name by which clients find the service, and that of this instance; by default the same. |
-| `address`, `port`, `socket_path` | Where it listens. Without an address, clients get the node's. |
+| `address`, `port`, `socket_path` | Where it listens. Without an address, DNS has the node's. |
 | `tagged_addresses` | Further addresses, such as `wan`, each with `address` and `port`. |
-| `tags`, `meta` | A list and a map of strings, by which clients select instances. |
+| `tags`, `meta` | A list and a map of strings, to select instances. Keys have letters, digits, `-` and `_`. |
 | `enable_tag_override` | Lets others change the tags in the catalog, instead of the agent restoring its own. |
 | `weights` | The weights in SRV records while it is `passing` or `warning`; 1 by default. |
 | `check`, `checks` | Its [checks](#checks). While one is critical, DNS omits the instance. |
 | `connect`, `kind`, `proxy` | Its part in [the mesh](mesh.md), such as `connect.sidecar_service`. |
+| `ports`, `locality`, `namespace` | [Named ports](mesh-ports.md), region and zone, and [namespace](namespaces.md). |
 | `token` | The token that registers it. |
 
 ## Checks

@@ -75,6 +75,8 @@ class RegistrationStore:
         """Return the update that stores a service, and the token that it was registered with."""
         sidecar = service.locally_registered_as_sidecar
         body = {"Service": service, "LocallyRegisteredAsSidecar": sidecar, "Token": token, "Source": _API_SOURCE}
+        if service.proxy.mutual_tls_mode:  # The JSON of a service omits it.
+            body["MutualTLSMode"] = service.proxy.mutual_tls_mode
         if identity is not None:
             body["Identity"] = identity
         path = self._path("services", service_key(service))
@@ -169,6 +171,9 @@ class RegistrationStore:
                 continue
             sidecar = bool(body.get("LocallyRegisteredAsSidecar"))
             service = msgspec.structs.replace(service, locally_registered_as_sidecar=sidecar, namespace=namespace)
+            if mode := body.get("MutualTLSMode"):
+                proxy = msgspec.structs.replace(service.proxy, mutual_tls_mode=str(mode))
+                service = msgspec.structs.replace(service, proxy=proxy)
             if service.weights is None:
                 service = msgspec.structs.replace(service, weights=Weights(passing=1, warning=1))
             _rename_legacy_file(path, service.id)

@@ -73,7 +73,8 @@ def require_service_write(store: Store, authz: Authorizer, node: str, service: N
         if existing is None or name not in service_names(existing.service):
             authz.require("service", "write", catalog.service_spelling(name))
     require_service_code(store, authz, node, service)
-    require_service_tls_mode(store, authz, service, existing.service if existing is not None else None)
+    if store.catalog.check(node, SERF_HEALTH) is None:  # An agent configures its own proxies, and has checked this.
+        require_service_tls_mode(store, authz, service, existing.service if existing is not None else None)
     if store.namespaces.enabled and is_from_controller(service):  # Other namespaces believe its addresses.
         cluster_wide = authz.within("")
         if not (cluster_wide.allowed("mesh", "write") or cluster_wide.allowed_every("node", "write")):

@@ -108,6 +108,7 @@ def test_a_registration_cannot_make_a_proxy_permissive(server):
 def test_the_mesh_may_allow_permissive_registrations(lictor_only, server):
     token = server.create_token(REGISTRAR)
     assert register_permissive(server, "approved", server.create_token(REGISTRAR + 'mesh = "write"')) == [200, 200]
+    server.restart()
     assert register_permissive(server, "approved", token) == [200, 200]
     server.put("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
     assert register_permissive(server, "allowed", token) == [200, 200]

@@ -53,6 +53,7 @@ async def require_tls_mode(request: ApiRequest, authz: Authorizer, service: Node
     agent = request.agent
     existing = agent.local.registered.get(service_key(service))
     if is_newly_permissive(service, existing) and not authz.allowed("mesh", "write"):
+        authz.require("service", "write", service.service)
         args = ConfigEntryQuery(kind=EntryKind.MESH, name="mesh", datacenter=agent.config.datacenter)
         require_permissive(authz, (await request.call("ConfigEntry.Get", args)).entry)
 
