@@ -174,9 +174,11 @@ class Table(Generic[Key, Row]):
         """Returns the row with a key, or None."""
 
     def add_index(self, values_of: Callable[[Row], Iterable[Value]]) -> SecondaryIndex[Value, Row]:
-        """Return a new index, in which each row is found by its `values_of`. The table must still be empty."""
-        assert not self._rows
+        """Return a new index, in which each row is found by its `values_of`."""
         index = SecondaryIndex(self._rows, values_of)
+        for key, row in self._rows.items():
+            for value in values_of(row):
+                index.keys.setdefault(value, {})[key] = None
         self._indexes.append(index)
         return index
 

@@ -6,13 +6,14 @@ are in those of `default`, and shared by all.
 """
 
 from collections.abc import Collection, Container, Iterable
+from functools import cached_property
 
 import msgspec
 
 from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from model.budget import charge
 from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
-from model.names import SERVERS_SERVICE, NodeName, ServiceName, find_spelling
+from model.names import SERVERS_SERVICE, NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store import topics
 from model.store.row_keys import (
@@ -23,7 +24,15 @@ from model.store.row_keys import (
     instance_key,
     kind_and_name,
 )
-from model.store.tables import NAMESPACE_EXTINCTION, Indexes, Journal, PrefixedIndexes, Table, namespace_prefix
+from model.store.tables import (
+    NAMESPACE_EXTINCTION,
+    Indexes,
+    Journal,
+    PrefixedIndexes,
+    SecondaryIndex,
+    Table,
+    namespace_prefix,
+)
 from model.store.topics import Topic
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceRef
@@ -182,21 +191,31 @@ class CatalogTables:
         checks = self._checks_by_node.find(NodeName(node))
         return self.instance_checks(node, "") + checks if self.namespace else checks
 
-    def check_ids_on(self, node: str) -> list[str]:
-        """Return the IDs of the checks on a node, in no order."""
-        return [check_id for _, check_id in self._checks_by_node.keys.get(NodeName(node), ())]
-
     def spell_check_id(self, node: str, check_id: str) -> str:
         """Return an ID as a check on a node spells it; an unknown one is returned unchanged."""
         if not check_id or self.check(node, check_id) is not None:
             return check_id
-        return find_spelling(check_id, self.check_ids_on(node))
+        key = check_key(node, check_id.lower())
+        rows = [self.checks.get(key), *self._checks_with_capitals.find(key)]
+        return next((row.check_id for row in rows if row is not None), check_id)
 
     def spell_service_id(self, node: str, service_id: str) -> str:
         """Like `spell_check_id`, for an instance."""
         if not service_id or self.instance(node, service_id) is not None:
             return service_id
-        return find_spelling(service_id, [known for _, known in self._instances_by_node.keys.get(NodeName(node), ())])
+        key = instance_key(node, service_id.lower())
+        rows = [self.instances.get(key), *self._instances_with_capitals.find(key)]
+        return next((row.service.id for row in rows if row is not None), service_id)
+
+    # Only commands from Consul's log need these two indexes, so they are made at their first use.
+
+    @cached_property
+    def _checks_with_capitals(self) -> SecondaryIndex[CheckKey, HealthCheck]:
+        return self.checks.add_index(lambda row: _fold_key(row.node, row.check_id))
+
+    @cached_property
+    def _instances_with_capitals(self) -> SecondaryIndex[InstanceKey, Instance]:
+        return self.instances.add_index(lambda row: _fold_key(row.node, row.service.id))
 
     def instance_checks(self, node: str, service_id: str) -> list[HealthCheck]:
         """Return the checks of an instance; for the ID "", those of the node itself."""
@@ -438,3 +457,8 @@ def tags_by_name(instances: Iterable[tuple[str, Iterable[str] | None]]) -> dict[
     for name, tags in instances:
         tags_of.setdefault(name, {}).update(dict.fromkeys(tags or ()))
     return {name: list(tags_of[name]) for name in sorted(tags_of)}
+
+
+def _fold_key(node: str, identifier: str) -> tuple[InstanceKey, ...]:
+    """Return the key in lower case of an instance or check whose ID has capitals."""
+    return (instance_key(node, identifier.lower()),) if identifier != identifier.lower() else ()

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from kv.sessions import check_ids_of
 from model.structs.kv import KVSRequest
 from model.structs.queries import PreparedQueryRequest
 from model.structs.session import SessionRequest
@@ -17,7 +18,9 @@ def change_key(store: Store, index: int, request: KVSRequest) -> object:
 
 def change_session(store: Store, index: int, request: SessionRequest) -> str:
     """Create or destroy a session. Raises RpcError."""
-    session = with_check_spellings(request.session, store.catalog.check_ids_on(request.session.node))
+    session = request.session
+    check_ids = [store.catalog.spell_check_id(session.node, check_id) for check_id in check_ids_of(session)]
+    session = with_check_spellings(session, check_ids)
     return store.sessions.apply(index, replace(request, session=replace(session, id=session.id.lower())))
 
 
