@@ -295,6 +295,7 @@ class Agent:
             config.cache_limit,
             acl_ttl,
             lambda: self.delegate.last_write if isinstance(self.delegate, Client) else 0.0,
+            config.use_streaming_backend,
         )
 
     def _create_proxies(self) -> ProxySnapshots:

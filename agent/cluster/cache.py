@@ -100,7 +100,9 @@ class FollowedReply:
 class _Entry:
     """A cached reply, and its long poll if it has one."""
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, caller: Caller, now: float) -> None:
+        self.caller = caller
+        """Refreshes it, within its own rate limit if it has one."""
         self.reply: Any = None
         """The latest one, which `?cached` gets even while the servers are unreachable."""
         self.followed = FollowedReply(None)
@@ -150,7 +152,8 @@ class Cache:
     """Caches replies by method and arguments. `clock` returns seconds.
 
     `acl_ttl`: seconds for which a reply may be served without rechecking permissions; None for no limit, when ACLs
-    are disabled. `last_write` returns the time of the last catalog write through this agent.
+    are disabled. `last_write` returns the time of the last catalog write through this agent. With
+    `streams_health`, the health of services has no rate limit.
     """
 
     def __init__(
@@ -160,7 +163,9 @@ class Cache:
         limit: RateLimit = RateLimit(burst=2),
         acl_ttl: float | None = None,
         last_write: Callable[[], float] = lambda: -math.inf,
+        streams_health: bool = False,
     ) -> None:
+        self._streams_health = streams_health
         self._caller = caller
         self._acl_ttl = acl_ttl
         self._last_write = last_write
@@ -191,16 +196,17 @@ class Cache:
     async def plain(self, method: str, args: Query, control: CacheControl) -> CacheResult:
         """Return a reply as it was received. Raises RpcError when there is none that `control` accepts."""
         bare_args = bare_query(args)
-        key = key_of(method, bare_args)
+        key, arrival = key_of(method, bare_args), self._clock()
+        limit = 0.0 if control.must_revalidate else control.max_age
+        if hit := self._find_acceptable(key, limit, arrival):  # Without waiting behind callers that need a newer one.
+            return hit
         async with self._locks.setdefault(key, asyncio.Lock()):
+            if hit := self._find_acceptable(key, limit, arrival):
+                return hit
             entry = self._find_entry(key, KEEP_PLAIN)
-            limit = 0.0 if control.must_revalidate else control.max_age
-            if entry is not None:
-                age = self._clock() - entry.heard
-                if all(bound is None or age < bound for bound in (limit, self._acl_ttl)):
-                    return CacheResult(entry.reply, True, max(age, entry.seconds_lost(self._clock())))
+            caller = entry.caller if entry is not None else self._create_caller(method)
             try:
-                reply = await self._caller.call(method, bare_args)
+                reply = await caller.call(method, bare_args)
                 _FETCH_SUCCESS.add()
             except (RpcError, OSError) as error:
                 _FETCH_ERROR.add()
@@ -214,9 +220,20 @@ class Cache:
                     raise
                 return CacheResult(entry.reply, True, age)
             if entry is None:
-                entry = self._add(key)
+                entry = self._add(key, caller)
             entry.update(reply, self._clock())
             return CacheResult(reply, entry.lost is not None, entry.seconds_lost(self._clock()))
+
+    def _find_acceptable(self, key: bytes, max_age: float | None, arrival: float) -> CacheResult | None:
+        """Return a plain reply that is young enough. Under a rate limit, callers share one that they waited for."""
+        entry = self._find_entry(key, KEEP_PLAIN)
+        if entry is None:
+            return None
+        age = self._clock() - entry.heard
+        is_shared = self.limit.rate > 0 and entry.heard > arrival
+        if is_shared or all(bound is None or age < bound for bound in (max_age, self._acl_ttl)):
+            return CacheResult(entry.reply, True, max(age, entry.seconds_lost(self._clock())))
+        return None
 
     async def fresh(self, method: str, args: Query, default_wait: float, max_wait: float) -> CacheResult:
         """Return a reply that is kept fresh in the background. With `min_query_index`, wait for a newer one.
@@ -319,12 +336,18 @@ class Cache:
         self._entries[key] = self._entries.pop(key)  # Move to the end: entries are in order of use.
         return entry
 
-    def _add(self, key: bytes) -> _Entry:
+    def _create_caller(self, method: str) -> Caller:
+        """Return the caller for a new entry."""
+        if self.limit.rate <= 0 or (self._streams_health and method == "Health.ServiceNodes"):
+            return self._caller
+        return _RateLimitedCaller(self._caller, self.limit, self._clock)
+
+    def _add(self, key: bytes, caller: Caller) -> _Entry:
         self._drop(key)
         while len(self._entries) >= MAX_ENTRIES:
             self._drop(next(iter(self._entries)))
             _EVICTED.add()
-        entry = self._entries[key] = _Entry(self._clock())
+        entry = self._entries[key] = _Entry(caller, self._clock())
         return entry
 
     def _drop(self, key: bytes) -> None:
@@ -335,7 +358,7 @@ class Cache:
 
     def _follow(self, key: bytes, method: str, args: Query, reply: Any) -> _Entry:
         """Keep a reply fresh for as long as it is used, and its token may read it."""
-        entry = self._add(key)
+        entry = self._add(key, self._create_caller(method))
 
         def on_reply(reply: Any) -> None:
             _FETCH_SUCCESS.add()
@@ -362,9 +385,8 @@ class Cache:
 
         wait = WAIT if self._acl_ttl is None else min(WAIT, max(self._acl_ttl, 1.0))
         poll_settings = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
-        caller = _RateLimitedCaller(self._caller, self.limit, self._clock) if self.limit.rate > 0 else self._caller
         what = f"{method} {describe_target(args)}".strip()
-        entry.long_poll = LongPoll(caller, method, lambda: args, on_reply, what, on_failure, poll_settings)
+        entry.long_poll = LongPoll(entry.caller, method, lambda: args, on_reply, what, on_failure, poll_settings)
         on_reply(reply)
         entry.long_poll.start(entry.index)
         return entry

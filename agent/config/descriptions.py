@@ -228,7 +228,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "cache.entry_fetch_max_burst": (2, "Burst size for `cache.entry_fetch_rate`."),
     "cache.entry_fetch_rate": (
         _NO_LIMIT,
-        "Maximum number of reads per second that refresh one entry of the agent's cache.",
+        "Maximum number of reads per second that refresh one entry of the agent's cache; not for streamed health.",
     ),
     "check": (None, "A [check](#checks) of the node."),
     "check_output_max_size": (4096, "Maximum size of a check's stored output, in bytes."),

@@ -1,5 +1,8 @@
 """Reads that a client agent answers from its cache or its views."""
 
+from contextlib import closing
+from http.client import HTTPConnection
+
 import pytest
 
 
@@ -40,3 +43,16 @@ def test_a_leaf_certificate_has_an_age_unless_it_was_awaited(client):
     assert headers["X-Cache"] == "HIT" and headers["Age"].isdigit()
     headers = client.send("GET", f"{path}?index={index}&wait=10ms").headers
     assert (headers["X-Cache"], headers["Age"]) == ("MISS", None)
+
+
+def test_the_rate_of_fetches_limits_queries_but_not_streams_of_health(lab):
+    agent = lab.start_server(cache={"entry_fetch_rate": 0.001, "entry_fetch_max_burst": 1})
+    for port in range(80, 84):
+        agent.put("agent/service/register", {"Name": "web", "Port": port})
+        agent.until(lambda port=port: agent.get("health/service/web?cached")[0]["Service"]["Port"] == port)
+    agent.call("POST", "query", {"Name": "web", "Service": {"Service": "web"}})
+    agent.get("query/web/execute?cached", token="")
+    with closing(HTTPConnection(agent.address("http"), timeout=1)) as connection, pytest.raises(TimeoutError):
+        connection.request("GET", "/v1/query/web/execute?cached", headers={"Cache-Control": "max-age=0"})
+        connection.getresponse()
+    assert agent.get("query/web/execute?cached", token="")["Nodes"]

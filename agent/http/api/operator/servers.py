@@ -192,7 +192,7 @@ def parse_autopilot(raw: bytes) -> AutopilotConfig:
             if name and isinstance(value, int) and not isinstance(value, bool) and not 0 <= value < 1 << 64:
                 field = f"Go struct field AutopilotConfiguration.{name} of type {kind}"
                 raise JsonError(f"json: cannot unmarshal number {value} into {field}")
-        body = to_json(DEFAULT_AUTOPILOT) | {key: value for key, value in body.items() if value is not None}
+        body = to_json(DEFAULT_AUTOPILOT) | {key: value for key, value in body.items() if value not in (None, "")}
     return from_json(AutopilotConfig, body, style="agent")
 
 
