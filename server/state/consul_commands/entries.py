@@ -51,7 +51,7 @@ def change_intention(store: Store, index: int, request: IntentionRequest) -> Non
     if entry is None:
         return
     if entry.sources:
-        _write(entries, index, entries.rows.get(entry_key(entry)), entry)
+        _write(entries, index, entries.rows.get(entry_key(entry)), replace(entry, hash=0))
     else:
         _delete(entries, index, entry)
 
@@ -75,6 +75,9 @@ def _write(entries: ConfigEntries, index: int, old: Any, entry: Any) -> None:
     if old is not None and entry_key(old) != key:
         entries.delete(index, entry_key(old))
     entries.put(index, entry)
+    written, _ = entries.get(key.kind, key.name)
     if old is not None:  # Even the same content is a change: a later check-and-set has Consul's index.
-        written, _ = entries.get(key.kind, key.name)
-        entries.rows.put(replace(written, create_index=old.create_index, modify_index=index))
+        written = replace(written, create_index=old.create_index, modify_index=index)
+    if getattr(entry, "hash", 0):  # Consul's secondary datacenters would take another hash for a change.
+        written = replace(written, hash=entry.hash)
+    entries.rows.put(written)

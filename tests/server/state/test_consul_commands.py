@@ -168,3 +168,10 @@ def test_a_deletion_has_its_kind_only_in_the_envelope(follower):
     write_entry(follower, "http-route", "admin")
     follower.write("delete", CONFIG_ENTRY_KINDS["http-route"](name="admin"))
     assert not follower.store.config_entries.rows
+
+
+def test_an_entry_keeps_the_hash_of_consul_until_it_changes(follower):
+    write_entry(follower, "service-intentions", "db", Hash=7, Sources=[{"Name": "web", "Action": "allow"}])
+    assert [entry.hash for entry in follower.store.config_entries.rows] == [7]
+    follower.change_intention("upsert", "db", name="web", action="deny")
+    assert [entry.hash for entry in follower.store.config_entries.rows] != [7]
