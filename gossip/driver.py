@@ -306,6 +306,9 @@ class Gossip:
     def force_leave(self, name: str, prune: bool = False) -> bool:
         """Declare that a failed member has left; return False for an unknown name."""
         is_known = self.core.force_leave(name, prune, time.monotonic())
+        if not is_known and (text := serf_snapshot.without_member(self._snapshot_text, name)) != self._snapshot_text:
+            # It has not responded since this start, and the next one would try it again.
+            is_known, self._snapshot_text, self._next_snapshot = True, text, time.monotonic()
         self._flush()
         return is_known
 

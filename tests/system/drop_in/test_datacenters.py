@@ -205,3 +205,14 @@ def test_a_datacenter_that_was_removed_is_not_joined_again(lab, options):
         near.restart(retry_join_wan=[])
         with pytest.raises(TimeoutError):
             listener.accept()
+
+
+def test_a_member_that_is_only_remembered_can_be_removed(lictor_only, lab):
+    far, near = lab.start_server(datacenter="dc2", node_name="far"), lab.start_server()
+    near.put(f"agent/join/{far.address('serf_wan')}?wan=1")
+    snapshot = near.folder / "data/serf/remote.snapshot"
+    near.until(lambda: "far.dc2" in snapshot.read_text())
+    far.stop(signal.SIGKILL)
+    near.restart()
+    near.put("agent/force-leave/far.dc2?wan=1")
+    near.until(lambda: "far.dc2" not in snapshot.read_text())
