@@ -7,11 +7,13 @@ from msgspec.structs import replace
 from mesh.entries.intentions import apply_change
 from model.errors import RpcError
 from model.kinds import EntryKind
-from model.names import EntryKey, find_spelling
+from model.names import SERVERS_SERVICE, EntryKey, find_spelling
 from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ProxyConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, with_kind
 from model.structs.intentions import IntentionRequest
 from server.compat import earlier_rules
+from server.compat.releases import VERSION
 from server.state.config_entries import ConfigEntries, entry_key, entry_name
 from server.state.consul_commands.entry_rules import check_change
 from server.state.store import Store
@@ -31,7 +33,7 @@ def change_entry(store: Store, index: int, request: ConfigEntryRequest) -> bool:
     elif request.op in ("upsert", "upsert-cas", _STATUS_UPDATE):
         if old is not None and hasattr(old, "status") and request.op != _STATUS_UPDATE:
             entry = replace(entry, status=old.status)
-        _write(entries, index, old, entry)
+        _write(store, index, old, entry)
     else:
         raise RpcError(f"invalid config entry operation type: {request.op}")
     return True
@@ -51,7 +53,7 @@ def change_intention(store: Store, index: int, request: IntentionRequest) -> Non
     if entry is None:
         return
     if entry.sources:
-        _write(entries, index, entries.rows.get(entry_key(entry)), replace(entry, hash=0))
+        _write(store, index, entries.rows.get(entry_key(entry)), replace(entry, hash=0))
     else:
         _delete(entries, index, entry)
 
@@ -68,10 +70,10 @@ def _delete(entries: ConfigEntries, index: int, old: Any) -> None:
         entries.delete(index, entry_key(old))
 
 
-def _write(entries: ConfigEntries, index: int, old: Any, entry: Any) -> None:
+def _write(store: Store, index: int, old: Any, entry: Any) -> None:
     """Write an entry in the place of `old`, if there is one. Raises RpcError."""
-    key = entry_key(entry)
-    check_change(entries.rows.by_key().items(), key, entry)
+    entries, key = store.config_entries, entry_key(entry)
+    check_change(entries.rows.by_key().items(), key, _as_validated(store, entry))
     if old is not None and entry_key(old) != key:
         entries.delete(index, entry_key(old))
     entries.put(index, entry)
@@ -81,3 +83,12 @@ def _write(entries: ConfigEntries, index: int, old: Any, entry: Any) -> None:
     if getattr(entry, "hash", 0):  # Consul's secondary datacenters would take another hash for a change.
         written = replace(written, hash=entry.hash)
     entries.rows.put(written)
+
+
+def _as_validated(store: Store, entry: Any) -> Any:
+    """Return a new entry as Consul's checks see it: version 1.16.4 overlooks the protocol in `proxy-defaults`."""
+    if not isinstance(entry, ProxyConfigEntry):
+        return entry
+    servers = store.catalog.named_instances("", SERVERS_SERVICE)
+    versions = {(row.service.meta or {}).get(VERSION) for row in servers}
+    return replace(entry, config=None) if versions == {"1.16.4"} else entry

@@ -175,3 +175,13 @@ def test_an_entry_keeps_the_hash_of_consul_until_it_changes(follower):
     assert [entry.hash for entry in follower.store.config_entries.rows] == [7]
     follower.change_intention("upsert", "db", name="web", action="deny")
     assert [entry.hash for entry in follower.store.config_entries.rows] != [7]
+
+
+def test_only_the_last_version_refuses_defaults_that_a_router_depends_on(follower):
+    write_entry(follower, "proxy-defaults", "global", Config={"protocol": "http"})
+    write_entry(follower, "service-router", "web")
+    follower.register("server", service("consul", meta={"version": "1.15.0"}))
+    write_entry(follower, "proxy-defaults", "global", Config={"protocol": "http2"})
+    follower.serve()
+    with pytest.raises(RpcError):
+        write_entry(follower, "proxy-defaults", "global", Config={"protocol": "http"})

@@ -24,6 +24,7 @@ KINDS = ("service-intentions", "service-defaults", "service-resolver", "terminat
 LISTS = (
     *("acl/tokens", "acl/policies", "acl/roles", "acl/binding-rules", "session/list", "query", "kv/?recurse"),
     *("catalog/nodes", "health/state/any", *(f"config/{kind}" for kind in KINDS)),
+    "config/proxy-defaults",
     *("config/service-splitter", "config/service-router", "config/ingress-gateway", "config/exported-services"),
 )
 
@@ -241,6 +242,7 @@ def test_lictor_gets_the_state_of_consul(source, seed, tmp_path):
             writer.write_sessions()
             writer.write_entries()
             writer.write_routing()
+            server.send("PUT", "config", server.get("config/proxy-defaults/global") | {"Meta": {"group": str(group)}})
         expected = read_rows(server)
         archive = str(tmp_path / "consul.snap")
         if source != "log":  # This also leaves a snapshot in the data directory.
