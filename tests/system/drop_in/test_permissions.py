@@ -1,5 +1,7 @@
 """What a token may see of imported services and of intentions, and what the recovery token may do."""
 
+import json
+
 import pytest
 
 from tests.system.drop_in.lab import acl_settings, establish_peering
@@ -135,3 +137,10 @@ def test_a_client_follows_a_changed_policy_within_the_ttl_of_policies(server, la
     (policy,) = server.get("acl/token/self", token)["Policies"]
     server.put(f"acl/policy/{policy['ID']}", policy)
     client.until(lambda: client.send("GET", "agent/self", token=token).status == 403)
+
+
+def test_the_command_registers_a_sidecar_with_the_token_of_its_caller(server, tmp_path):
+    service = {"name": "filed", "port": 80, "connect": {"sidecar_service": {"token": "unknown"}}}
+    (tmp_path / "service.json").write_text(json.dumps({"service": service}))
+    assert server.cli("services", "register", str(tmp_path / "service.json")).returncode == 0
+    server.until(lambda: server.get("catalog/connect/filed"))

@@ -200,6 +200,8 @@ def register(flags: Flags) -> int:
     api = create_client(flags)
     for definition in definitions:
         name = str(definition.get("Name", ""))
+        if sidecar := (definition.get("Connect") or {}).get("SidecarService"):
+            sidecar.pop("Token", None)  # It is for an agent that reads the file; the command has its caller's.
         _register_service(api, name, definition)
         print(f"Registered service: {name}")
         if not _LABEL.fullmatch(name):
