@@ -1,8 +1,10 @@
 """Requests to cloud APIs, bounded in time and size. Blocking, so agents run them in a thread."""
 
 import json
+import random
 import re
 import ssl
+import time
 from collections.abc import Mapping
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
@@ -19,6 +21,7 @@ MAX_RESPONSE = 64 << 20
 MAX_REASON = 500
 """Maximum characters kept of a cloud API's error message."""
 _MAX_REDIRECTS = 3
+_RETRY_DELAYS = (0.1, 0.4, 1.0)
 _XML_ERROR_FIELDS = re.compile(r"<(Code|Message)>([^<]+)</\1>")
 
 
@@ -28,6 +31,11 @@ class ErrorResponse(CloudError):
     def __init__(self, text: str, status: int) -> None:
         super().__init__(text)
         self.status = status
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether the cloud is overloaded. AWS reports its limits with status 400."""
+        return self.status in (429, 500, 502, 503, 504) or (self.status == 400 and "Throttl" in str(self))
 
 
 def send_request(
@@ -41,6 +49,18 @@ def send_request(
     """Send a request, and follow redirects; returns the response's body. Raises CloudError."""
     request = Request(method or ("GET" if body is None else "POST"), url, list(headers.items()), body or b"")
     return exchange(request, timeout, Tls(tls) if tls is not None else None, redirects=_MAX_REDIRECTS)[1]
+
+
+def send_with_retries(url: str, headers: Mapping[str, str], body: bytes | None = None) -> bytes:
+    """Like `send_request`, for a request that may be repeated while the cloud is overloaded. Raises CloudError."""
+    for delay in _RETRY_DELAYS:
+        try:
+            return send_request(url, headers, body)
+        except ErrorResponse as error:
+            if not error.is_transient:
+                raise
+        time.sleep(delay * random.uniform(1, 2))
+    return send_request(url, headers, body)
 
 
 def exchange(

@@ -4,6 +4,7 @@ import configparser
 import json
 import re
 import shlex
+import shutil
 import subprocess
 import time
 from collections.abc import Mapping
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from agent.clouds.api_requests import is_local_url, send_request
+from agent.clouds.api_requests import is_local_url, send_request, send_with_retries
 from agent.clouds.errors import CloudError
 from eventloop.open_files import limit_restorer
 from model.aws.regions import is_region
@@ -74,6 +75,8 @@ def load_profile(env: Mapping[str, str], name: str) -> dict[str, str]:
             raise CloudError(f"Error reading {path}: it is not a valid AWS config or credentials file") from None
         for section in (f"profile {name}", name):
             if parser.has_section(section):
+                if parser.has_option(section, "aws_access_key_id"):
+                    settings.pop("aws_session_token", None)  # It belongs to the other file's key.
                 settings |= {key: _unwrap(value) for key, value in parser.items(section)}
                 break
     return settings
@@ -129,6 +132,8 @@ def _source_credentials(
         source_credentials = _environment_credentials(env)
     elif settings.get("credential_source") in ("Ec2InstanceMetadata", "EcsContainer"):
         return _metadata_credentials(env)
+    elif not settings.get("credential_source"):  # The profile's own keys.
+        source_credentials = _profile_credentials(env, sts, name, visited)
     else:
         source_credentials = None
     if source_credentials is None:
@@ -148,7 +153,7 @@ def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, regi
     body, timestamp = urlencode(fields).encode(), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     scope = CredentialScope("sts", sts_region(url, region))
     headers = sign_request(caller, scope, "POST", url, {"Content-Type": FORM}, body, timestamp)
-    return _parse_sts_response(send_request(url, headers, body))
+    return _parse_sts_response(send_with_retries(url, headers, body))
 
 
 def sts_region(url: str, configured: str) -> str:
@@ -163,6 +168,8 @@ def _run_credential_process(command: str) -> Credentials:
     """Return the output of a profile's `credential_process`. Raises CloudError."""
     try:
         words = shlex.split(command)
+        if len(words) == 1 and shutil.which(words[0]) is None:  # The whole command is in quotes.
+            words = shlex.split(words[0]) or words
         result = subprocess.run(
             words,
             stdin=subprocess.DEVNULL,
@@ -188,7 +195,7 @@ def _assume_role_with_web_identity(file: str, role: str, session: str, url: str)
         "Version": "2011-06-15",
         "WebIdentityToken": _read_file("AWS_WEB_IDENTITY_TOKEN_FILE", file),
     }
-    return _parse_sts_response(send_request(url, {"Content-Type": FORM}, urlencode(fields).encode()))
+    return _parse_sts_response(send_with_retries(url, {"Content-Type": FORM}, urlencode(fields).encode()))
 
 
 def _parse_sts_response(body: bytes) -> Credentials:
@@ -219,7 +226,7 @@ def _metadata_credentials(env: Mapping[str, str]) -> Credentials:
             token = _read_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file)
         if token:
             headers["Authorization"] = token
-        return _parse_credentials(send_request(url, headers))
+        return _parse_credentials(send_with_retries(url, headers))
     if env.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
         raise CloudError("No AWS credentials found")
     try:
@@ -244,7 +251,7 @@ def fetch_instance_metadata(env: Mapping[str, str], path: str) -> str:
         # The response may not reach a container, and emulators may lack tokens. IMDSv1 works without them.
         if env.get("AWS_EC2_METADATA_V1_DISABLED", "").lower() == "true" or getattr(error, "status", 0) == 400:
             raise
-    return send_request(f"{base}/latest/meta-data/{path}", headers).decode()
+    return send_with_retries(f"{base}/latest/meta-data/{path}", headers).decode()
 
 
 def _parse_credentials(body: bytes, session_field: str = "Token") -> Credentials:

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.clouds import aws_account
-from agent.clouds.api_requests import send_request
+from agent.clouds.api_requests import send_with_retries
 from agent.clouds.aws_account import FORM
 from agent.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
@@ -110,7 +110,7 @@ def _entity_headers(
 def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
     """Query AWS for the owner of the credentials: "user" or "role", and its name. Raises CommandError."""
     try:
-        response = send_request(url, headers, _CALLER.encode())
+        response = send_with_retries(url, headers, _CALLER.encode())
     except CloudError as error:
         raise CommandError(str(error)) from None
     match = _ARN.search(response.decode("utf-8", "replace"))
