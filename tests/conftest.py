@@ -44,12 +44,12 @@ if STRIDE > 1:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def names_that_nobody_has() -> Iterator[None]:
-    """Fail lookups under `.invalid` at once; without a name server they would be slow."""
+def no_outside_names() -> Iterator[None]:
+    """Fail lookups of other hosts' domain names at once, so that a test whose mock is bypassed reaches nobody."""
     ask = socket.getaddrinfo
 
     def getaddrinfo(host: Any, *more: Any, **options: Any) -> Any:
-        if str(host).endswith(".invalid"):
+        if _is_outside_name(host.decode() if isinstance(host, bytes) else host or ""):
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return ask(host, *more, **options)
 
@@ -108,6 +108,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         system_modules = {_module_of(item) for item in items if item.get_closest_marker("system")}
         seconds = sum_serial_seconds(system_modules, read_records(tools.ROOT))
         items.sort(key=lambda item: -seconds.get(_module_of(item), 0))
+
+
+def _is_outside_name(host: str) -> bool:
+    labels = host.rstrip(".").split(".")
+    return len(labels) > 1 and labels[-1].isalpha() and "localhost" not in labels and host != socket.gethostname()
 
 
 def _module_of(item: pytest.Item) -> str:

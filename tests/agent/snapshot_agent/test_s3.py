@@ -7,7 +7,7 @@ from typing import BinaryIO
 
 import pytest
 
-from agent.clouds import aws_account
+from agent.clouds import api_requests
 from agent.clouds.errors import CloudError
 from agent.snapshot_agent import buckets, s3
 from agent.snapshot_agent.s3 import S3Bucket, S3Settings
@@ -120,7 +120,7 @@ def test_a_role_is_assumed_with_a_signature_for_the_region_of_the_endpoint(
         requests.append((url, headers["Authorization"]))
         raise CloudError("refused")
 
-    monkeypatch.setattr(aws_account, "send_request", refuse)
+    monkeypatch.setattr(api_requests, "send_request", refuse)
     settings = S3Settings("backups", "eu-west-1", store.url, sts_endpoint=endpoint)
     if role_source == "settings":
         settings = settings._replace(access_key_id=KEY, secret_access_key=SECRET, role_arn="role")
