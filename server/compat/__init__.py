@@ -46,6 +46,8 @@ For what earlier releases left behind, whatever the format:
 For moving to and from Consul:
 
     `model.compat.consul_support`   what Consul 1.16 can restore, and which settings it ignores
+    `server.compat.bound_gateways`   hides from its agents a field that they cannot decode
+    `server.state.consul_commands`   applies the commands of its log by its rules
     `server.state.stash`            carries the rest through a snapshot of Consul
     `server.endpoints.namespaces.default_archive`   reduces a snapshot to `default`; also for releases before 0.7
 
