@@ -29,7 +29,7 @@ POLL_INTERVAL = 1.0
 MAX_UNSTABLE_POLLS = 3
 """After so many checks, it applies even if they keep changing."""
 
-FilesSignature = frozenset[tuple[str, int, int, int]]
+FilesSignature = frozenset[tuple[str, int, int, int, int]]
 
 
 class ReloadableAgent(Protocol):
@@ -102,8 +102,10 @@ def merge_reloadable(current: Config, loaded: Config) -> Config:
 
 def list_watched_paths(argv: list[str], config: Config) -> list[str]:
     """Return what `auto_reload_config` watches: the configuration, and certificates and keys that others write."""
-    paths = list_config_paths(argv)
-    for interface in (config.tls.internal_rpc, config.tls.https, config.tls.grpc):
+    interfaces = (config.tls.internal_rpc, config.tls.https, config.tls.grpc)
+    ca_paths = [path for interface in interfaces for path in (interface.ca_file, interface.ca_path) if path]
+    paths = list_config_paths(argv, ca_paths)
+    for interface in interfaces:
         if interface.cert_file and not interface.ca_key_file:
             paths += [interface.cert_file, interface.key_file]
     return paths
@@ -117,7 +119,7 @@ def compute_signature(paths: Iterable[str]) -> FilesSignature:
             state = os.stat(path)
         except OSError:
             continue
-        states.add((path, state.st_ino, state.st_mtime_ns, state.st_size))
+        states.add((path, state.st_ino, state.st_mtime_ns, state.st_ctime_ns, state.st_size))
     return frozenset(states)
 
 

@@ -1,6 +1,7 @@
 """Combines defaults, files and flags, in this order, into one `Config`."""
 
 import contextlib
+import os
 from pathlib import Path
 from typing import Any
 
@@ -52,14 +53,19 @@ def read_services(sources: list[tuple[str, str]], config_format: str) -> list[di
     return [to_api_format(service) for service in services]
 
 
-def list_config_paths(argv: list[str]) -> list[str]:
-    """Return the files and directories of an agent's configuration, and the sources and certificates in the latter."""
+def list_config_paths(argv: list[str], ca_paths: list[str]) -> list[str]:
+    """Return the files and directories of an agent's configuration, and the sources and certificates in the latter.
+
+    `ca_paths` are the files and directories of trusted CAs, which hold certificates whatever their names.
+    """
+    trusted = {os.path.realpath(path) for path in ca_paths}
     _, sources, _, config_format = parse_flags(argv)
     paths = [path for kind, path in sources if kind != "hcl"]
     for path in tuple(paths):
         with contextlib.suppress(OSError):
             for child in filter(Path.is_file, Path(path).iterdir()):
-                if config_format or find_format(child) or child.suffix in (".pem", ".crt", ".key"):
+                is_ca = os.path.realpath(child) in trusted or os.path.realpath(path) in trusted
+                if config_format or find_format(child) or is_ca or child.suffix in (".pem", ".crt", ".key"):
                     paths.append(str(child))
     return paths
 

@@ -112,7 +112,7 @@ class Lab(ExitStack):
         datacenter = server.settings.get("datacenter", "dc1")
         return self.launch(datacenter=datacenter, retry_join=[server.address("serf_lan")], **settings)
 
-    def launch(self, **settings):
+    def launch(self, *flags, **settings):
         """Start an agent without waiting."""
         self._count += 1
         folder = self.folder / f"node{self._count}"
@@ -122,7 +122,7 @@ class Lab(ExitStack):
             "disable_update_check": True,
             "performance": {"raft_multiplier": 1},
         }
-        agent = LabAgent(folder, [], defaults | settings)
+        agent = LabAgent(folder, list(flags), defaults | settings)
         agent.program = self.program if isinstance(self.program, tuple) else (self.program,)
         agent.start()
         self.callback(agent.stop, signal.SIGKILL)

@@ -3,6 +3,8 @@
 import shutil
 import socket
 import ssl
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
@@ -104,3 +106,31 @@ def test_a_certificate_that_is_renewed_while_a_file_is_missing_is_not_lost(share
     client.until(lambda: "renewed the agent's" in client.log.read_text() or fetch_certificate(client, "https") != first)
     shutil.copy(authority.ca, ca_file)
     client.until(lambda: fetch_certificate(client, "https") != first)
+
+
+def test_a_replaced_ca_among_the_configuration_files_is_no_longer_trusted(lab, authority):
+    directory = lab.folder / "config.d"
+    directory.mkdir()
+    ca_file = shutil.copy(authority.ca, directory / "ca.cer")
+    https = {**authority.files("api", CertificateSpec("client")), "ca_file": str(ca_file), "verify_incoming": True}
+    agent = lab.launch(
+        f"-config-dir={directory}", auto_reload_config=True, tls={"https": https}, ports={"https": free_ports(1)[0]}
+    )
+
+    def is_admitted(issuer):
+        files = issuer.files("caller", CertificateSpec("client"))
+        context = ssl.create_default_context(cafile=authority.ca)
+        context.load_cert_chain(files["cert_file"], files["key_file"])
+        with closing(HTTPSConnection(agent.address("https"), timeout=60, context=context)) as connection:
+            try:
+                connection.request("GET", "/v1/agent/self")
+                return connection.getresponse().status == 200
+            except OSError:
+                return False
+
+    agent.until(lambda: "agent running" in agent.log.read_text())
+    assert is_admitted(authority)
+    successor = Authority(lab.folder / "successor")
+    shutil.copy(successor.ca, ca_file)
+    agent.until(lambda: is_admitted(successor), 30)
+    assert not is_admitted(authority)

@@ -1,6 +1,7 @@
 """Unusual settings with which an agent starts, their precedence, and what a reload changes."""
 
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -202,6 +203,15 @@ def test_files_that_keep_changing_are_reloaded(lab):
         return server.get("agent/self")["Meta"].get("changed")
 
     server.until(change_and_look, 30)
+
+
+def test_a_change_that_keeps_the_time_and_size_of_a_file_is_reloaded(lab):
+    """As with `cp -p` from a reproducible build."""
+    server = lab.start_server(auto_reload_config=True, node_meta={"rack": "rack-1"})
+    before = server.config.stat()
+    server.config.write_text(server.config.read_text().replace("rack-1", "rack-2"))
+    os.utime(server.config, ns=(before.st_atime_ns, before.st_mtime_ns))
+    server.until(lambda: server.get("agent/self")["Meta"]["rack"] == "rack-2", 30)
 
 
 def test_empty_hosts_and_templates_have_defaults(lab):
