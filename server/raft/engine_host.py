@@ -141,9 +141,16 @@ class SubprocessEngine:
         self._connections_socket.setblocking(False)
         with engine_end, engine_socket:
             numbers = engine_end.fileno(), engine_socket.fileno()
-            self._process = await asyncio.create_subprocess_exec(
-                *compose_command("server.raft.process", *numbers), pass_fds=numbers, stdin=asyncio.subprocess.DEVNULL
-            )
+            command = compose_command("server.raft.process", *numbers)
+            try:
+                self._process = await asyncio.create_subprocess_exec(
+                    *command, pass_fds=numbers, stdin=asyncio.subprocess.DEVNULL
+                )
+            except (PermissionError, FileNotFoundError) as error:
+                server_end.close()
+                self._connections_socket.close()
+                error.filename = command[0]  # uvloop names no file.
+                raise
         self._started_at = time.monotonic()
         pipe = link.SocketPipe(link.EngineEvent, self._on_exit)
         pipe.receive = self._on_event

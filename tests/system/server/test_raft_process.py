@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from rpc.dial import Dialer
 from server.raft.driver import RaftNode
@@ -80,3 +81,12 @@ async def test_an_engine_that_is_killed_comes_back_with_all_that_was_acknowledge
     await until_async(lambda: host.node.ready_for_reads)
     assert host.fsm.lines == lines
     await host.stop()
+
+
+def test_an_interpreter_that_cannot_run_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    interpreter = tmp_path / "forbidden-python"
+    interpreter.touch()
+    monkeypatch.setattr("sys.executable", str(interpreter))
+    engine = SubprocessEngine(tmp_path / "raft", Dialer())
+    with pytest.raises(PermissionError, match="forbidden-python"):
+        uvloop.run(engine.start("a", "disk", DEFAULT, print))
