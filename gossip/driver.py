@@ -186,7 +186,7 @@ class Gossip:
         await self._tasks.close()
         await self._snapshot_writes.wait()
         if not self._left:
-            await self._write_snapshot()
+            await self.write_snapshot()
 
     def _close_ports(self) -> None:
         self._transport.close()
@@ -199,7 +199,7 @@ class Gossip:
         if self._left:
             return
         self._left = True
-        await self._write_snapshot()
+        await self.write_snapshot()
         core.broadcast_leave()
         self._flush()
         await self._wait_for_broadcasts(5.0)
@@ -234,7 +234,7 @@ class Gossip:
         if now >= self._next_snapshot:
             self._next_snapshot = math.inf
             if not self._left:
-                self._snapshot_writes.run("writing the snapshot of members", self._write_snapshot())
+                self._snapshot_writes.run("writing the snapshot of members", self.write_snapshot())
         self.core.tick(now)
         self._flush()
 
@@ -590,7 +590,7 @@ class Gossip:
         snapshot = self._last_snapshot = serf_snapshot.parse(text, self._rejoin_after_leave)
         self.core.restore_clocks(snapshot.clock, snapshot.event_clock, snapshot.query_clock)
 
-    async def _write_snapshot(self) -> None:
+    async def write_snapshot(self) -> None:
         """Write the snapshot, in a thread; concurrent writes are serialized."""
         async with self._write_lock:
             text, path = self._make_snapshot(), self._snapshot_path

@@ -314,6 +314,11 @@ class Client(SubscribingCaller):
         """Mark a failed member as left; False when no member has that name."""
         return not wan and any(pool.force_leave(name, prune) for pool in self.lan_pools.values())
 
+    async def save_members(self) -> None:
+        """Write the snapshots of the gossip pools now, from which the next start joins."""
+        for pool in self.lan_pools.values():
+            await pool.write_snapshot()
+
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics in the form of `consul info`."""
         return {

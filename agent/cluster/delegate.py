@@ -53,6 +53,9 @@ class Delegate(Caller, Protocol):
     def force_leave(self, name: str, prune: bool = False, wan: bool = False) -> bool:
         """Mark a failed member as left; False when no member has that name."""
 
+    async def save_members(self) -> None:
+        """Write the snapshots of the gossip pools now, from which the next start joins."""
+
     async def snapshot(self, request: SnapshotRequest, archive: IO[bytes]) -> tuple[SnapshotResponse, IO[bytes]]:
         """Save or restore the whole state. Raises RpcError."""
 

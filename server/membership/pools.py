@@ -171,6 +171,13 @@ class GossipPools:
             self.wan.gossip.force_leave(f"{name}.{self.datacenter}", prune)
         return is_member
 
+    async def save_members(self) -> None:
+        """Write the snapshots of the gossip pools now, from which the next start joins."""
+        for pool in self.lan_pools.values():
+            await pool.write_snapshot()
+        if self.wan is not None:
+            await self.wan.gossip.write_snapshot()
+
     async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool, segment: str = "") -> KeyReport:
         """Have all members of a pool list or change their gossip keys. Raises GossipError for a huge key."""
         pool = self.wan.gossip if wan and self.wan is not None else self.segments.pools.get(segment, self.gossip)

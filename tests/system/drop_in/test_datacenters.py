@@ -215,4 +215,5 @@ def test_a_member_that_is_only_remembered_can_be_removed(lictor_only, lab):
     far.stop(signal.SIGKILL)
     near.restart()
     near.put("agent/force-leave/far.dc2?wan=1")
-    near.until(lambda: "far.dc2" not in snapshot.read_text())
+    near.stop(signal.SIGKILL)
+    assert "far.dc2" not in snapshot.read_text()

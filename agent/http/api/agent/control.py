@@ -123,6 +123,7 @@ async def force_leave(request: ApiRequest) -> ApiResponse:
     if not done:
         shown_name = "" if wan else request.rest  # As in recordings of Consul: a WAN member's name is omitted.
         raise HttpError(500, f"agent: No node found with name '{shown_name}'")
+    await delegate.save_members()  # After a crash, this agent would otherwise join the member again.
     return ApiResponse()
 
 
