@@ -23,7 +23,6 @@ from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.endpoints.views.streams import ViewStreams, _Stream
 from server.endpoints.views.subscriber import Subscriber
-from server.fsm import _apply_txn
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
 from server.query import writes
@@ -95,7 +94,7 @@ MUTANTS = {
     "entry-cas": Mutant("outcome", ConfigEntries.apply, "entry.modify_index !=", "entry.modify_index >", "settings"),
     "autopilot-cas": Mutant("outcome", Autopilot.apply, "old.modify_index !=", "old.modify_index <", "settings"),
     "stolen-lock": Mutant("outcome", KvTable.lock, 'old.session not in ("", entry.session)', "False", "locks"),
-    "half-a-transaction": Mutant("state", _apply_txn, "store.journal.rollback()", "pass", "keys"),
+    "half-a-transaction": Mutant("state", txn.apply_transaction, "store.journal.rollback()", "pass", "keys"),
     "query-outlives-session": Mutant(
         "state", Queries.delete_of_session, "self.delete(index, row.id)", "pass", "queries"
     ),
@@ -148,7 +147,7 @@ MUTANTS = {
         "age", StaleReads._find_last_reply, "last_contact + age", "last_contact", "DNS", "cut_client"
     ),
     "dns-ignores-max-stale": Mutant("age", Resolver._read, "not args.allow_stale or", "True or", "DNS", "start_alone"),
-    "cache-ignores-max-age": Mutant("age", Cache.plain, "bound is None or age < bound", "True", "queries"),
+    "cache-ignores-max-age": Mutant("age", Cache._find_acceptable, "bound is None or age < bound", "True", "queries"),
     "new-server-answers": Mutant(
         "never emptier", FollowerReads.is_fresh, "raft.has_caught_up", "True", "DNS", "lose_disk"
     ),
