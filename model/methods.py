@@ -1,8 +1,9 @@
-"""All RPC methods that use msgpack, with their arguments and replies.
+"""All RPC methods that use msgpack, with their arguments, their replies, and the datacenter that serves them.
 
 The legacy ACL calls and the protobuf ones (AutoConfig) are not here.
 """
 
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from model.codec.wire import Wire
@@ -246,12 +247,32 @@ from model.structs.traffic import (
 from model.structs.txn import TxnReadRequest, TxnReadResponse, TxnRequest, TxnResponse
 
 
+class ServedBy(Enum):
+    """The datacenter that serves a method; `server.query.datacenters` applies it.
+
+    Every call first goes to the datacenter that it names. If that is a secondary one, it may pass the call on.
+    """
+
+    REQUESTED = auto()
+    """That datacenter itself."""
+    PRIMARY = auto()
+    """The primary datacenter, from which the leaders of the others replicate the result."""
+    TOKEN_OWNER = auto()
+    """The primary datacenter if the call changes a global token, and the requested one if it changes a local token."""
+    TOKEN_HOLDER = auto()
+    """The requested datacenter if it stores the tokens that the call reads, and otherwise the primary one."""
+
+
+_PRIMARY, _TOKEN_OWNER, _TOKEN_HOLDER = ServedBy.PRIMARY, ServedBy.TOKEN_OWNER, ServedBy.TOKEN_HOLDER
+
+
 class Method(NamedTuple):
     """One RPC method; `args` and `reply` are struct classes, or for replies also str, bool, Any, list[str] …"""
 
     name: str
     args: type[Wire]
     reply: Any
+    served_by: ServedBy = ServedBy.REQUESTED
 
     @property
     def service(self) -> str:
@@ -276,31 +297,31 @@ METHODS: dict[str, Method] = {
         Method("ACL.BindingRuleList", ACLBindingRuleListRequest, ACLBindingRuleListResponse),
         Method("ACL.BindingRuleRead", ACLBindingRuleGetRequest, ACLBindingRuleResponse),
         Method("ACL.BindingRuleSet", ACLBindingRuleSetRequest, ACLBindingRule),
-        Method("ACL.BootstrapTokens", ACLInitialTokenBootstrapRequest, ACLToken),
+        Method("ACL.BootstrapTokens", ACLInitialTokenBootstrapRequest, ACLToken, _PRIMARY),
         Method("ACL.Login", ACLLoginRequest, ACLToken),
-        Method("ACL.Logout", ACLLogoutRequest, bool),
+        Method("ACL.Logout", ACLLogoutRequest, bool, _TOKEN_OWNER),
         Method("ACL.OIDCAuthMethods", ACLAuthMethodListRequest, ACLAuthMethodListResponse),
         Method("ACL.OIDCAuthURL", ACLOIDCAuthURLRequest, ACLOIDCAuthURLResponse),
         Method("ACL.OIDCCallback", ACLOIDCCallbackRequest, ACLOIDCToken),
         Method("ACL.PolicyBatchRead", ACLPolicyBatchGetRequest, ACLPolicyBatchResponse),
-        Method("ACL.PolicyDelete", ACLPolicyDeleteRequest, str),
+        Method("ACL.PolicyDelete", ACLPolicyDeleteRequest, str, _PRIMARY),
         Method("ACL.PolicyList", ACLPolicyListRequest, ACLPolicyListResponse),
         Method("ACL.PolicyRead", ACLPolicyGetRequest, ACLPolicyResponse),
         Method("ACL.PolicyResolve", ACLPolicyBatchGetRequest, ACLPolicyBatchResponse),
-        Method("ACL.PolicySet", ACLPolicySetRequest, ACLPolicy),
+        Method("ACL.PolicySet", ACLPolicySetRequest, ACLPolicy, _PRIMARY),
         Method("ACL.ReplicationStatus", DCSpecificRequest, ACLReplicationStatus),
         Method("ACL.RoleBatchRead", ACLRoleBatchGetRequest, ACLRoleBatchResponse),
-        Method("ACL.RoleDelete", ACLRoleDeleteRequest, str),
+        Method("ACL.RoleDelete", ACLRoleDeleteRequest, str, _PRIMARY),
         Method("ACL.RoleList", ACLRoleListRequest, ACLRoleListResponse),
         Method("ACL.RoleRead", ACLRoleGetRequest, ACLRoleResponse),
         Method("ACL.RoleResolve", ACLRoleBatchGetRequest, ACLRoleBatchResponse),
-        Method("ACL.RoleSet", ACLRoleSetRequest, ACLRole),
-        Method("ACL.TokenBatchRead", ACLTokenBatchGetRequest, ACLTokenBatchResponse),
-        Method("ACL.TokenClone", ACLTokenSetRequest, ACLToken),
-        Method("ACL.TokenDelete", ACLTokenDeleteRequest, str),
-        Method("ACL.TokenList", ACLTokenListRequest, ACLTokenListResponse),
-        Method("ACL.TokenRead", ACLTokenGetRequest, ACLTokenResponse),
-        Method("ACL.TokenSet", ACLTokenSetRequest, ACLToken),
+        Method("ACL.RoleSet", ACLRoleSetRequest, ACLRole, _PRIMARY),
+        Method("ACL.TokenBatchRead", ACLTokenBatchGetRequest, ACLTokenBatchResponse, _TOKEN_HOLDER),
+        Method("ACL.TokenClone", ACLTokenSetRequest, ACLToken, _TOKEN_OWNER),
+        Method("ACL.TokenDelete", ACLTokenDeleteRequest, str, _TOKEN_OWNER),
+        Method("ACL.TokenList", ACLTokenListRequest, ACLTokenListResponse, _TOKEN_HOLDER),
+        Method("ACL.TokenRead", ACLTokenGetRequest, ACLTokenResponse, _TOKEN_HOLDER),
+        Method("ACL.TokenSet", ACLTokenSetRequest, ACLToken, _TOKEN_OWNER),
         Method("Catalog.Deregister", DeregisterRequest, Empty),
         Method("Catalog.GatewayServices", ServiceSpecificRequest, IndexedGatewayServices),
         Method("Catalog.ListDatacenters", DatacentersRequest, list[str]),
@@ -325,13 +346,13 @@ METHODS: dict[str, Method] = {
         Method("Coordinate.ListNodes", DCSpecificRequest, IndexedCoordinates),
         Method("Coordinate.Node", NodeSpecificRequest, IndexedCoordinates),
         Method("Coordinate.Update", CoordinateUpdateRequest, Empty),
-        Method("ConfigEntry.Apply", ConfigEntryRequest, bool),
-        Method("ConfigEntry.ApplyDocuments", ConfigDocumentsRequest, ConfigDocumentsResponse),
-        Method("ConfigEntry.Delete", ConfigEntryRequest, ConfigEntryDeleteResponse),
+        Method("ConfigEntry.Apply", ConfigEntryRequest, bool, _PRIMARY),
+        Method("ConfigEntry.ApplyDocuments", ConfigDocumentsRequest, ConfigDocumentsResponse, _PRIMARY),
+        Method("ConfigEntry.Delete", ConfigEntryRequest, ConfigEntryDeleteResponse, _PRIMARY),
         Method("ConfigEntry.Get", ConfigEntryQuery, ConfigEntryResponse),
         Method("ConfigEntry.List", ConfigEntryQuery, IndexedConfigEntries),
         Method("ConfigEntry.ListAll", ConfigEntryListAllRequest, IndexedGenericConfigEntries),
-        Method("ConfigEntry.ListDocuments", ConfigEntryListAllRequest, IndexedConfigDocuments),
+        Method("ConfigEntry.ListDocuments", ConfigEntryListAllRequest, IndexedConfigDocuments, _PRIMARY),
         Method("ConfigEntry.ResolveServiceConfig", ServiceConfigRequest, ServiceConfigResponse),
         Method("ConnectCA.Bundle", DCSpecificRequest, IndexedSpiffeBundle),
         Method("ConnectCA.ConfigurationGet", DCSpecificRequest, CAConfiguration),
@@ -340,12 +361,12 @@ METHODS: dict[str, Method] = {
         Method("ConnectCA.FederatedBundles", DCSpecificRequest, IndexedSpiffeBundles),
         Method("ConnectCA.JWTKeys", DCSpecificRequest, IndexedJWTKeys),
         Method("ConnectCA.Roots", DCSpecificRequest, IndexedCARoots),
-        Method("ConnectCA.RotateJWTKey", JWTKeyRequest, JWTKeyStatus),
+        Method("ConnectCA.RotateJWTKey", JWTKeyRequest, JWTKeyStatus, _PRIMARY),
         Method("ConnectCA.Sign", CASignRequest, IssuedCert),
         Method("ConnectCA.SignIntermediate", CASignRequest, str),
         Method("ConnectCA.SignJWT", JWTSignRequest, str),
         Method("ConnectCA.TrustDomains", DCSpecificRequest, IndexedTrustDomains),
-        Method("FederationState.Apply", FederationStateRequest, bool),
+        Method("FederationState.Apply", FederationStateRequest, bool, _PRIMARY),
         Method("FederationState.Get", FederationStateQuery, FederationStateResponse),
         Method("FederationState.List", DCSpecificRequest, IndexedFederationStates),
         Method("FederationState.ListMeshGateways", DCSpecificRequest, DatacenterIndexedCheckServiceNodes),
@@ -354,7 +375,7 @@ METHODS: dict[str, Method] = {
         Method("Health.NodeChecks", NodeSpecificRequest, IndexedHealthChecks),
         Method("Health.ServiceChecks", ServiceSpecificRequest, IndexedHealthChecks),
         Method("Health.ServiceNodes", ServiceSpecificRequest, IndexedCheckServiceNodes),
-        Method("Intention.Apply", IntentionRequest, str),
+        Method("Intention.Apply", IntentionRequest, str, _PRIMARY),
         Method("Intention.Check", IntentionQueryRequest, IntentionQueryCheckResponse),
         Method("Intention.Get", IntentionQueryRequest, IndexedIntentions),
         Method("Intention.List", IntentionListRequest, IndexedIntentions),
@@ -392,11 +413,11 @@ METHODS: dict[str, Method] = {
         Method("Membership.Query", MemberQuery, MemberResponses),
         Method("Membership.Relay", RelayRequest, RelayResponse),
         Method("Membership.Report", AttachmentReport, AttachmentVerdicts),
-        Method("Namespace.Delete", NamespaceRequest, bool),
+        Method("Namespace.Delete", NamespaceRequest, bool, _PRIMARY),
         Method("Namespace.List", NamespaceQuery, IndexedNamespaces),
         Method("Namespace.OlderClients", NamespaceQuery, OlderClients),
         Method("Namespace.Read", NamespaceQuery, IndexedNamespaces),
-        Method("Namespace.Write", NamespaceRequest, Namespace),
+        Method("Namespace.Write", NamespaceRequest, Namespace, _PRIMARY),
         Method("Namespace.Status", NamespaceQuery, NamespaceStatus),
         Method("Operator.AutopilotGetConfiguration", DCSpecificRequest, AutopilotConfig),
         Method("Operator.AutopilotSetConfiguration", AutopilotSetConfigRequest, bool),

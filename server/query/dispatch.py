@@ -10,7 +10,6 @@ import msgspec
 
 from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
-from mesh.exports import ONLY_IN_PRIMARY
 from model.codec.wire import Wire
 from model.errors import (
     FORWARDED,
@@ -23,27 +22,23 @@ from model.errors import (
     UnknownMethod,
     WriteFailed,
 )
-from model.feature_gates import SHARED_EXPORTS
 from model.load import USAGE
 from model.metrics import METRICS
 from model.namespaces import Stored
-from model.structs.acl import ACLTokenDeleteRequest, ACLTokenGetRequest, ACLTokenListRequest, ACLTokenSetRequest
 from model.structs.base import Query
-from model.structs.config_entries import ExportedServicesConfigEntry
-from model.structs.config_rpc import ConfigDocumentsRequest, ConfigEntryRequest
 from model.structs.traffic import TrafficReply
 from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.query.authorizer import find_home, has_access
 from server.query.context import Context
+from server.query.datacenters import address_to_primary, is_for_primary
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
 from server.query.routing import AT_FOLLOWER, CONFIRMED, FORWARD, ReadRoute, route_read
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
-from server.state.feature_gates import is_enabled
 
 log = logging.getLogger("lictor.acl")
 
@@ -153,15 +148,10 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
         return await _forward_to_datacenter(context, datacenter, method, args, passed)
     if method.startswith(_MESH_PREFIXES) and not context.connect_enabled:
         raise ConnectDisabled()
-    if method in _PRIMARY_CONFIG_METHODS and context.primary_datacenter != context.datacenter:
-        primary = context.primary_datacenter
-        args = msgspec.structs.replace(_protect_exports(context, args), datacenter=primary)
-        return await _forward_to_datacenter(context, primary, method, args, passed)
+    if context.primary_datacenter != context.datacenter and is_for_primary(context, method, args):
+        args = address_to_primary(context, args)
+        return await _forward_to_datacenter(context, context.primary_datacenter, method, args, passed)
     if context.acl.remote_tokens is not None:
-        if _is_for_primary(context, method, args):
-            primary = context.acl.settings.primary_datacenter
-            args = msgspec.structs.replace(args, datacenter=primary)
-            return await _forward_to_datacenter(context, primary, method, args, passed)
         await context.acl.prepare(getattr(args, "token", ""))
     if context.acl.has_long_rules:
         await context.acl.parse_long_rules(getattr(args, "token", ""))
@@ -197,58 +187,6 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
     if method not in WRITES:
         raise _unknown_method_error(method)
     return await _run_on_leader(context, method, args, passed)
-
-
-_PRIMARY_CONFIG_METHODS = frozenset(
-    (
-        "ConnectCA.RotateJWTKey",
-        *("ConfigEntry.Apply", "ConfigEntry.ApplyDocuments", "ConfigEntry.Delete", "ConfigEntry.ListDocuments"),
-        *("Intention.Apply", "Namespace.Delete", "Namespace.Write"),
-    )
-)
-"""Methods that only the primary datacenter serves; the leaders of the others replicate the results."""
-_PRIMARY_ACL_METHODS = frozenset(
-    ("ACL.BootstrapTokens", "ACL.PolicySet", "ACL.PolicyDelete", "ACL.RoleSet", "ACL.RoleDelete")
-)
-
-
-def _protect_exports(context: Dispatcher, args: Wire) -> Wire:
-    """Keep a secondary datacenter's write from changing what the primary one exports. Raises RpcError."""
-    if is_enabled(context.fsm.store, SHARED_EXPORTS):
-        return args
-    if isinstance(args, ConfigEntryRequest) and isinstance(args.entry, ExportedServicesConfigEntry):
-        raise RpcError(ONLY_IN_PRIMARY)
-    if isinstance(args, ConfigDocumentsRequest):  # Only the primary datacenter parses them.
-        return msgspec.structs.replace(args, refuses_exports=True)
-    return args
-
-
-def _is_for_primary(context: Dispatcher, method: str, args: Wire) -> bool:
-    """Return whether a call changes policies, roles or global tokens, or reads tokens that are not replicated."""
-    if isinstance(args, ACLTokenGetRequest | ACLTokenListRequest):
-        return not context.acl.settings.token_replication and not _is_local_token_read(context, args)
-    if isinstance(args, ACLTokenSetRequest) and method == "ACL.TokenSet":
-        return not args.acl_token.local
-    accessor = ""
-    if isinstance(args, ACLTokenSetRequest):  # A clone is local if the original is.
-        accessor = args.acl_token.accessor_id
-    elif isinstance(args, ACLTokenDeleteRequest):
-        accessor = args.token_id
-    if accessor:
-        tokens = context.fsm.store.acl.tokens
-        token = tokens.get(tokens.stored_id(accessor))
-        return token is None or not token.local
-    return method in _PRIMARY_ACL_METHODS
-
-
-def _is_local_token_read(context: Dispatcher, args: ACLTokenGetRequest | ACLTokenListRequest) -> bool:
-    """Return whether a datacenter without token replication answers a read itself; it may have local tokens."""
-    tokens = context.fsm.store.acl.tokens
-    if isinstance(args, ACLTokenListRequest):  # Each datacenter has its own auth methods.
-        return len(tokens) > 0 or bool(args.auth_method)
-    if args.token_id_type == "secret":
-        return context.acl.is_local(args.token_id)
-    return tokens.stored_id(args.token_id) in tokens
 
 
 async def _forward_to_datacenter(
