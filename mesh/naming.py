@@ -514,7 +514,7 @@ def detection(local_cluster: str) -> str:
 
 
 def is_detection(name: str) -> bool:
-    return name.startswith(_DETECTION)
+    return name.startswith(detection(LOCAL_CLUSTER))
 
 
 def probe_cluster(is_tls: bool) -> str:
@@ -533,6 +533,10 @@ OUTBOUND_LISTENER = "outbound_listener"
 PREPARED_QUERY = "prepared_query"
 _DETECTION = "detection_"
 _EXPOSED_PATH = "exposed_path"
+_OWN_PREFIXES = (PUBLIC_LISTENER, OUTBOUND_LISTENER, _EXPOSED_PATH, detection(LOCAL_CLUSTER))
+"""The beginnings by which a proxy's own listeners and route tables are recognized."""
+_UPSTREAM_MARK = "upstream~"
+"""Precedes the label of an upstream whose name could be taken for one of those."""
 
 
 def listener_name(label: str, address: str, port: int | None) -> str:
@@ -543,7 +547,7 @@ def listener_name(label: str, address: str, port: int | None) -> str:
 def listener_label(listener: str) -> str:
     """Return the `label` of a name from `listener_name`."""
     prefix = f"{PREPARED_QUERY}:" if listener.startswith(f"{PREPARED_QUERY}:") else ""
-    return prefix + listener.removeprefix(prefix).partition(":")[0]
+    return prefix + listener.removeprefix(prefix).partition(":")[0].removeprefix(_UPSTREAM_MARK)
 
 
 def udp_listener_name(tcp_listener: str) -> str:
@@ -557,6 +561,8 @@ def upstream_label(name: str, is_query: bool, port: str, peer: str, datacenter: 
     """
     if is_query:
         name = f"{PREPARED_QUERY}:{name}"
+    elif name.startswith(_OWN_PREFIXES) or name == FORBIDDEN_ROUTES:
+        name = _UPSTREAM_MARK + name
     parameters = ("port", port.lower()), ("peer", peer), ("dc", datacenter), ("dialed", dialed)
     query = "&".join(f"{key}={value}" for key, value in parameters if value)
     return f"{name}?{query}" if query else name
@@ -564,7 +570,7 @@ def upstream_label(name: str, is_query: bool, port: str, peer: str, datacenter: 
 
 def upstream_in_label(label: str) -> str:
     """Return a name from `upstream_label` without its parameters."""
-    return label.partition("?")[0]
+    return label.partition("?")[0].removeprefix(_UPSTREAM_MARK)
 
 
 def public_routes(port: str) -> str:

@@ -28,6 +28,7 @@ from mesh.entries.gateway_tokens import requirement_problem
 from mesh.entries.gateways import check_limits
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import cors_problem, methods_problem, regex_problem, regex_rewrite_problem, retry_problem
+from mesh.gateways.hosts import ANY, is_gateway_host
 from mesh.headers import MAX_PARAMETER_BYTES, headers_problem, headers_size_problem, line_problem
 from mesh.ranges import check_client_address
 from mesh.services.ports import port_problem
@@ -91,11 +92,12 @@ def normalize_gateway(entry: APIGatewayConfigEntry) -> APIGatewayConfigEntry:
             raise RpcError(f"found multiple listeners with the name {listener.name!r}".replace("'", '"'))
         names.add(listener.name)
         port = listener.port, listener.protocol == UDP
-        if (port, listener.hostname) in ports:
+        host = listener.hostname.lower() or ANY
+        if (port, host) in ports:
             raise RpcError(
                 f"listener {listener.name!r} has the port and hostname of another listener".replace("'", '"')
             )
-        ports.add((port, listener.hostname))
+        ports.add((port, host))
         first = first_by_port.setdefault(port, listener)
         if _transport_protocol(entry, first) != _transport_protocol(entry, listener):
             raise RpcError(f'listeners "{first.name}" and "{listener.name}" cannot be merged')
@@ -192,7 +194,7 @@ def _check_listener(listener: APIGatewayListener) -> None:
     if problem := headers_size_problem(listener.max_request_headers_kb):
         raise RpcError(f"listener {problem}")
     host = listener.hostname.removeprefix("*.")
-    if host not in ("", "*") and not HOST.fullmatch(host):
+    if host not in ("", "*") and not is_gateway_host(host):
         raise RpcError(f'host "{listener.hostname}" must be a valid DNS hostname')
     check_tls(listener.tls.min_version, listener.tls.max_version, listener.tls.cipher_suites or ())
     for certificate in listener.tls.certificates or ():
@@ -254,7 +256,7 @@ def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
         if host.startswith("*"):
             raise RpcError(f'host "{host}" must not be a wildcard')
     for host in (*(entry.hostnames or ()), *(entry.subdomains or ())):
-        if not HOST.fullmatch(host.lower()):
+        if not is_gateway_host(host):
             raise RpcError(f'host "{host}" must be a valid DNS hostname')
     parents = _normalize_parents(entry)
     rules = [_normalize_rule(rule) for rule in entry.rules or ()]
@@ -274,7 +276,7 @@ def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
 
 
 def _normalize_rule(rule: HTTPRouteRule) -> HTTPRouteRule:
-    matches = [msgspec.structs.replace(item, method=item.method.upper()) for item in rule.matches or ()]
+    matches = [_normalize_match(item) for item in rule.matches or ()]
     services = [
         msgspec.structs.replace(item, weight=item.weight if item.weight > 0 else 1) for item in rule.services or ()
     ]
@@ -282,6 +284,11 @@ def _normalize_rule(rule: HTTPRouteRule) -> HTTPRouteRule:
     if filters.jwt is not None and not filters.jwt.providers:
         filters = msgspec.structs.replace(filters, jwt=None)
     return msgspec.structs.replace(rule, filters=filters, matches=matches or None, services=services or None)
+
+
+def _normalize_match(match: HTTPMatch) -> HTTPMatch:
+    path = HTTPPathMatch("prefix", "/") if match.path == HTTPPathMatch() else match.path
+    return msgspec.structs.replace(match, method=match.method.upper(), path=path)
 
 
 def _rule_problem(rule: HTTPRouteRule) -> str:
@@ -350,7 +357,7 @@ def _filters_problem(filters: HTTPFilters, responses: HTTPResponseFilters | None
 def _match_problem(match: HTTPMatch) -> str:
     if match.method and (problem := methods_problem((match.method,))):
         return problem.replace("Methods", "Method")
-    if match.path != HTTPPathMatch() and (problem := _path_problem(match.path)):
+    if problem := _path_problem(match.path):
         return f"Path, {problem}"
     for number, header in enumerate(match.headers or ()):
         if problem := _condition_problem(header, _HEADER_KINDS):

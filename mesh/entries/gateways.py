@@ -12,6 +12,7 @@ from mesh.entries.traffic import header_changes_problem
 from mesh.ranges import check_client_address, count_problem
 from mesh.services.ports import is_port_name
 from model.errors import RpcError
+from model.go.text import go_quote
 from model.kinds import EntryKind
 from model.namespaces import resolve
 from model.structs.config_entries import (
@@ -68,7 +69,6 @@ def _check_listener(entry: IngressGatewayConfigEntry, listener: IngressListener)
             "Multiple services per listener are only supported for L7 protocols, 'http', 'grpc' and 'http2' " + context
         )
     clusters = _check_sds(entry, listener, context)
-    with_tls = entry.tls.enabled or (listener.tls is not None and listener.tls.enabled)
     names, hosts = set(), set()
     for service in listener.services:
         _check_service(listener, service, context)
@@ -80,11 +80,11 @@ def _check_listener(entry: IngressGatewayConfigEntry, listener: IngressListener)
             if host in hosts:
                 raise RpcError(f"Hosts must be unique within a specific listener {context}")
             hosts.add(host)
-            _check_host(host, with_tls)
+            _check_host(host, entry.tls.enabled)
 
 
 def _check_service(listener: IngressListener, service: IngressService, context: str) -> None:
-    if service.name == "*" and listener.protocol != "http":
+    if service.name == "*" and listener.protocol == "tcp":
         raise RpcError(f"Wildcard service name is only valid for protocol = 'http' {context}")
     if service.hosts and listener.protocol == "tcp":
         raise RpcError(f"Associating hosts to a service is not supported for the tcp protocol {context}")
@@ -150,6 +150,8 @@ def _check_host(host: str, with_tls: bool) -> None:
                 "Host '*' is not allowed when TLS is enabled, all hosts must be valid DNS records to add as a DNSSAN"
             )
         return
+    if not host or not host.isprintable():
+        raise RpcError(f"Host {go_quote(host)} must be a valid DNS hostname")
     if "*" in host.removeprefix("*."):
         raise RpcError(f'Host "{host}" is not valid, a wildcard specifier is only allowed as the leftmost label')
 

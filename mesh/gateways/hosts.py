@@ -3,10 +3,24 @@
 `*.example.com` stands for every name below example.com, however deep, but not for example.com itself.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 
 ANY = "*"
 """Every host."""
+_PORT = re.compile(r":[0-9]+$")
+_LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
+_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?")
+
+
+def is_gateway_host(text: str) -> bool:
+    """Return whether a string is a host name as entries may spell it: in any case, with `_`, or with a final dot."""
+    return _NAME.fullmatch(text) is not None
+
+
+def without_port(host: str) -> str:
+    """Return the host of `HOST` or `HOST:PORT`."""
+    return _PORT.sub("", host)
 
 
 def covers(general: str, host: str) -> bool:

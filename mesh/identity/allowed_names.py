@@ -15,6 +15,7 @@ from cryptography import x509
 
 from mesh import naming
 from mesh.entries.api_gateways import hosts_of
+from mesh.gateways.hosts import without_port
 from mesh.identity.certificates import Address, unmap_address
 from mesh.lookup import Lookup
 from mesh.naming import TOP_LEVEL_DOMAIN, AgentIdentity, Identity, ServerIdentity, ServiceIdentity
@@ -79,7 +80,7 @@ def find_gateway(lookup: Lookup, identity: ServiceIdentity) -> Gateway | None:
                 namespaces.update(resolve(service.namespace, route.namespace) for service in route.services or ())
     elif isinstance(entry := lookup(EntryKind.INGRESS_GATEWAY, name, own), IngressGatewayConfigEntry):
         for served in (service for listener in entry.listeners or () for service in listener.services or ()):
-            hosts += served.hosts or ()
+            hosts += map(without_port, served.hosts or ())
             namespaces.add(resolve(served.namespace, own))
     else:
         return None

@@ -187,7 +187,7 @@ class _Port:
         )
         if len(self._http_hosts) > 1 or not by_host:
             # Requests without a route here must not match those of a more general listener.
-            by_host.setdefault(listener_host, [])
+            by_host.setdefault(listener_host.lower(), [])
         composed: dict[tuple[str, str, bool], list[tuple[Rank, Route]]] = {}  # An entry may have many hosts.
         for host, entries in by_host.items():
             like_consul, ranked = has_consul_order(entries), []
@@ -207,7 +207,7 @@ class _Port:
         for rank, match, rule in ranked_matches(entry, like_consul):
             tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, rule))))
             # Requests that need a token must never fall through to a later route, which may need none.
-            route = self._composer.route(rule, entry.namespace, self._port) or (_UNAVAILABLE if tokens else None)
+            route = self._composer.route(rule, entry, self._port) or (_UNAVAILABLE if tokens else None)
             if route is not None:
                 for resolved in resolve_claims(match, providers):
                     yield rank, msgspec.structs.replace(route, match=resolved, tokens=tokens, name=name)

@@ -15,6 +15,7 @@ from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.calls.finish import finish_calls
 from mesh.snapshot.calls.requests import require_calls
 from mesh.snapshot.calls.shared_parts import SharedCalls, TransparentSnapshot
+from mesh.snapshot.collisions import remove_collisions
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Draft, Registration, Results, find_results
 from mesh.snapshot.endpoints import workload_labels
@@ -95,6 +96,7 @@ def _compose_own(registration: Registration, results: Results) -> OwnPart:
     finish_calls(draft)
     add_gateway_policies(draft, trust_domain)
     add_policy_filters(draft)
+    remove_collisions(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     snapshot = None if draft.missing or roots is None or leaf is None else _build_snapshot(draft, name, roots, leaf)
     dependencies = frozenset(draft.dependencies)

@@ -66,7 +66,7 @@ def group_by_host(
     for route in routes:
         for host in common_hosts(listener_host, hosts_of(route)):
             if most_specific_listener(host, port_hosts) == listener_host:
-                by_host.setdefault(host, []).append(route)
+                by_host.setdefault(host.lower(), []).append(route)
     return by_host
 
 
@@ -130,8 +130,9 @@ class RouteComposer:
             self._traffic_by_target[key] = chain_traffic(self._draft, dependency, self._trust_domain, options)
         return self._traffic_by_target[key]
 
-    def route(self, rule: HTTPRouteRule, namespace: Stored, port: int) -> requests.Route | None:
-        """Return the route of a rule at a port, without conditions; None while none of its services is known."""
+    def route(self, rule: HTTPRouteRule, entry: HTTPRouteConfigEntry, port: int) -> requests.Route | None:
+        """Return the route of an entry's rule at a port, without conditions; None while no service is known."""
+        namespace = entry.namespace
         fault = compose_fault(rule.filters.fault)
         responses = _merge_header_changes((rule.response_filters,))
         cors = compose_cors(rule.filters.cors)
@@ -158,9 +159,13 @@ class RouteComposer:
             for share in service_route.clusters
         ]
         first, filters = reachable[0][1], rule.filters
-        service_filters = HTTPFilters()
+        service_filters, request_headers = HTTPFilters(), _merge_header_changes((filters,))
         if len(rule.services or ()) == 1:  # A service's filters override those of its rule.
             service_filters = reachable[0][0].filters
+            if request_headers.add and not has_kubernetes_dialect(entry):
+                overridden = dict(_merge_header_changes((service_filters,)).add)
+                added = tuple((name, value) for name, value in request_headers.add if name not in overridden)
+                request_headers = msgspec.structs.replace(request_headers, add=added)
         elif ignored := next((item.name for item in rule.services or () if item.filters.url_rewrite is not None), ""):
             self._draft.add_problem(
                 f"the URLRewrite of {ignored} is ignored, as its rule divides requests among services"
@@ -185,7 +190,7 @@ class RouteComposer:
             if timeouts is not None and timeouts.idle_timeout
             else declared_idle,
             retry=(retry_policy(retries.destination) if retries is not None else None) or first.retry,
-            request_headers=_merge_header_changes((filters,)),
+            request_headers=request_headers,
             response_headers=responses,
             hash_on=first.hash_on,
             cors=cors,
@@ -233,7 +238,8 @@ def _merge_limits(first: IngressServiceConfig, second: IngressServiceConfig) -> 
 
 def _consul_rank(match: HTTPMatch) -> Rank:
     """Return a rank that is lowest for the longest path as it is written, then for most headers and parameters."""
-    return -len(match.path.value.encode(errors="replace")), -len(match.headers or ()), -len(match.query or ())
+    path = match.path.value or "/"
+    return -len(path.encode(errors="replace")), -len(match.headers or ()), -len(match.query or ())
 
 
 def _specificity(match: requests.RequestMatch) -> Rank:

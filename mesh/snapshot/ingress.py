@@ -1,8 +1,12 @@
 """The snapshot of an ingress gateway, through which callers outside the mesh reach services in it."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
 
 from mesh import naming
+from mesh.gateways.hosts import ANY, without_port
 from mesh.requests import VirtualHost
 from mesh.snapshot import parts
 from mesh.snapshot.dependencies import GatewayServices
@@ -26,6 +30,14 @@ from model.structs.config_entries import (
 )
 
 
+class _Routed(NamedTuple):
+    """A service of a listener: its line in the entry, its link, and where its calls go."""
+
+    service: IngressService
+    link: GatewayService
+    traffic: Traffic
+
+
 def compose_ingress(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for an ingress gateway."""
     entry = draft.entry(EntryKind.INGRESS_GATEWAY, draft.service.service)
@@ -45,9 +57,8 @@ def _add_listener(
     listener: IngressListener,
     links: Iterable[GatewayService],
 ) -> None:
-    protocol = draft.protocol(listener.protocol)
     listed = {(service.name, draft.resolve(service.namespace)): service for service in listener.services or ()}
-    routed: list[tuple[IngressService, GatewayService, Traffic]] = []
+    routed: list[_Routed] = []
     for link in links:
         name, namespace = link.service.name, link.service.namespace
         keys = (name, namespace), ("*", namespace), ("*", ANY_NAMESPACE)
@@ -55,68 +66,86 @@ def _add_listener(
         dependency = draft.local_chain(link.service, service.port)
         traffic = chain_traffic(draft, dependency, trust_domain, compose_upstream_options(service, entry.defaults))
         if traffic is not None:
-            routed.append((service, link, traffic))
+            routed.append(_Routed(service, link, traffic))
     if not routed:
         return
+    routed.sort(key=lambda item: _label(item.link))
     tls = _compose_tls(draft, entry.tls, listener, routed)
-    chains: list[parts.FilterChain] = []
-    label = listener.protocol
-    if protocol == "tcp":
+    if draft.protocol(listener.protocol) == "tcp":
         _, link, traffic = routed[0]
-        label = _label(link)
-        stat_prefix = naming.upstream_stats(link.service, draft.datacenter)
-        chains.append(parts.FilterChain(parts.TcpProxy(traffic.clusters), stat_prefix, tls))
+        label, stat_prefix = _label(link), naming.upstream_stats(link.service, draft.datacenter)
+        chains = [parts.FilterChain(parts.TcpProxy(traffic.clusters), stat_prefix, tls)]
     else:
-        table = naming.gateway_routes(listener.port)
-        draft.routes[table] = RouteTable(
-            table,
-            tuple(
-                VirtualHost(
-                    _label(link),
-                    _add_port_variants(_domains(link), listener.port),
-                    traffic.routes,
-                    header_changes(service.request_headers),
-                    header_changes(service.response_headers),
-                )
-                for service, link, traffic in sorted(routed, key=lambda item: _label(item[1]))
-            ),
-        )
-        handler = with_filters(
-            parts.HttpProxy(table, protocol), (item for *_, traffic in routed for item in traffic.routes)
-        )
-        stat_prefix = naming.ingress_stats(listener.port)
-        for service, link, _ in routed:
-            service_sds = service.tls.sds if service.tls is not None else None
-            if service_sds is not None and service_sds.cert_resource:
-                # A host with a certificate of its own is selected by the server name that the caller requests.
-                versions = tls.versions if tls is not None else parts.TlsVersions()
-                own_tls = parts.ServerTls(
-                    False,
-                    (),
-                    service_sds.cert_resource,
-                    _sds_cluster(service_sds, entry, listener),
-                    alpn_protocols(protocol),
-                    versions,
-                )
-                chains.append(parts.FilterChain(handler, stat_prefix, own_tls, server_names=tuple(link.hosts or ())))
-        chains.append(parts.FilterChain(handler, stat_prefix, tls))
+        label, chains = listener.protocol, list(_http_chains(draft, entry.tls, listener, routed, tls))
     for address in listener_addresses(draft):
         name = naming.listener_name(label, address, listener.port)
         draft.listeners.append(parts.Listener(name, address, listener.port, "outbound", tuple(chains)))
 
 
+def _http_chains(
+    draft: Draft,
+    gateway_tls: GatewayTLSConfig,
+    listener: IngressListener,
+    routed: Sequence[_Routed],
+    common_tls: parts.ServerTls | None,
+) -> Iterator[parts.FilterChain]:
+    """Yield a chain for each service with a certificate of its own, and one for all other services.
+
+    A chain leads only to its own services, so a service with a certificate is never reached without it.
+    """
+    stat_prefix, others = naming.ingress_stats(listener.port), []
+    for item in routed:
+        own_sds = item.service.tls.sds if item.service.tls is not None else None
+        if own_sds is None or not own_sds.cert_resource:
+            others.append(item)
+            continue
+        cluster = own_sds.cluster_name or _listener_sds(gateway_tls, listener).cluster_name
+        alpn, versions = alpn_protocols(draft.protocol(listener.protocol)), _tls_versions(gateway_tls, listener)
+        tls = parts.ServerTls(False, (), own_sds.cert_resource, cluster, alpn, versions)
+        proxy = _add_table(draft, naming.gateway_routes(listener.port, _label(item.link)), listener, [item])
+        hosts = _domains(item.link)
+        server_names = () if ANY in hosts else tuple(dict.fromkeys(map(without_port, hosts)))
+        yield parts.FilterChain(proxy, stat_prefix, tls, server_names=server_names)
+    if others:
+        proxy = _add_table(draft, naming.gateway_routes(listener.port), listener, others)
+        yield parts.FilterChain(proxy, stat_prefix, common_tls)
+
+
+def _add_table(draft: Draft, name: str, listener: IngressListener, routed: Sequence[_Routed]) -> parts.HttpProxy:
+    """Add a route table for some services, and return the proxy that uses it."""
+    listed_domains = {domain for item in routed for domain in _domains(item.link)}
+    hosts = []
+    for service, link, traffic in routed:
+        domains = _domains(link)
+        # Callers may name the port, too, unless the entry says where that leads.
+        bare_domains = [domain for domain in domains if domain != ANY and domain == without_port(domain)]
+        with_port = (f"{domain}:{listener.port}" for domain in bare_domains)
+        domains += tuple(domain for domain in with_port if domain not in listed_domains)
+        changes = header_changes(service.request_headers), header_changes(service.response_headers)
+        hosts.append(VirtualHost(_label(link), domains, traffic.routes, *changes))
+    draft.routes[name] = RouteTable(name, tuple(hosts))
+    proxy = parts.HttpProxy(name, draft.protocol(listener.protocol))
+    return with_filters(proxy, (route for host in hosts for route in host.routes))
+
+
 def compose_upstream_options(
     service: IngressService | IngressServiceConfig, defaults: IngressServiceConfig | None
 ) -> UpstreamOptions:
-    """Return the limits and the health checks for a service: its own, or else the gateway's."""
+    """Return the limits and the health checks for a service: each field is its own, or else the gateway's."""
     common = defaults or IngressServiceConfig()
     limits = parts.Limits(
         connections=_positive_or_none(service.max_connections or common.max_connections),
         pending_requests=_positive_or_none(service.max_pending_requests or common.max_pending_requests),
         requests=_positive_or_none(service.max_concurrent_requests or common.max_concurrent_requests),
     )
-    health = service.passive_health_check or common.passive_health_check or PassiveHealthCheck()
-    outliers = parts.OutlierDetection(
+    inherited = _outlier_detection(common.passive_health_check or PassiveHealthCheck())
+    own = msgspec.structs.asdict(_outlier_detection(service.passive_health_check or PassiveHealthCheck()))
+    overrides = {field: value for field, value in own.items() if value is not None}
+    return UpstreamOptions(limits, msgspec.structs.replace(inherited, **overrides))
+
+
+def _outlier_detection(health: PassiveHealthCheck) -> parts.OutlierDetection:
+    return parts.OutlierDetection(
         interval=health.interval / SECOND or None,
         consecutive_failures=health.consecutive_5xx or health.max_failures or None,
         enforcing_percent=health.enforcing_consecutive_5xx,
@@ -125,7 +154,6 @@ def compose_upstream_options(
         max_ejection_percent=health.max_ejection_percent,
         base_ejection_time=(health.base_ejection_time or 0) / SECOND or None,
     )
-    return UpstreamOptions(limits, outliers)
 
 
 def _positive_or_none(number: int) -> int | None:
@@ -137,45 +165,40 @@ def _label(link: GatewayService) -> str:
 
 
 def _domains(link: GatewayService) -> tuple[str, ...]:
-    """Return the hosts of a service: its own, or its DNS names behind the gateway."""
-    return tuple(link.hosts or (naming.ingress_host(link.service),))
+    """Return the hosts of a service in lower case: its own, or its DNS names behind the gateway."""
+    return tuple(dict.fromkeys(host.lower() for host in link.hosts or (naming.ingress_host(link.service),)))
 
 
-def _add_port_variants(domains: tuple[str, ...], port: int) -> tuple[str, ...]:
-    """Add the variants with the port, which callers may name, too."""
-    return domains if "*" in domains else (*domains, *(f"{domain}:{port}" for domain in domains))
+def _listener_sds(gateway_tls: GatewayTLSConfig, listener: IngressListener) -> GatewayTLSSDSConfig:
+    """Return the source of a listener's certificate: each field is its own, or else the gateway's."""
+    own = (listener.tls or GatewayTLSConfig()).sds or GatewayTLSSDSConfig()
+    common = gateway_tls.sds or GatewayTLSSDSConfig()
+    return GatewayTLSSDSConfig(
+        cluster_name=own.cluster_name or common.cluster_name, cert_resource=own.cert_resource or common.cert_resource
+    )
 
 
-def _sds_cluster(service_sds: GatewayTLSSDSConfig, entry: IngressGatewayConfigEntry, listener: IngressListener) -> str:
-    """Return the cluster that serves a certificate: the service's, else the listener's, else the gateway's."""
-    listener_sds = listener.tls.sds if listener.tls is not None else None
-    for config in (service_sds, listener_sds, entry.tls.sds):
-        if config is not None and config.cluster_name:
-            return config.cluster_name
-    return ""
+def _tls_versions(gateway_tls: GatewayTLSConfig, listener: IngressListener) -> parts.TlsVersions:
+    """Return the bounds of a listener's TLS: each is its own, or else the gateway's."""
+    own = listener.tls or GatewayTLSConfig()
+    return parts.TlsVersions(
+        own.tls_min_version or gateway_tls.tls_min_version,
+        own.tls_max_version or gateway_tls.tls_max_version,
+        tuple(own.cipher_suites or gateway_tls.cipher_suites or ()),
+    )
 
 
 def _compose_tls(
-    draft: Draft,
-    gateway_tls: GatewayTLSConfig,
-    listener: IngressListener,
-    routed: list[tuple[IngressService, GatewayService, Traffic]],
+    draft: Draft, gateway_tls: GatewayTLSConfig, listener: IngressListener, routed: Sequence[_Routed]
 ) -> parts.ServerTls | None:
-    """Return the TLS of a listener: its own settings, and the gateway's where it has none."""
-    listener_tls = listener.tls or GatewayTLSConfig()
-    sds = listener_tls.sds or gateway_tls.sds
-    if not (listener_tls.enabled or gateway_tls.enabled or (sds is not None and sds.cert_resource)):
-        return None
-    versions = parts.TlsVersions(
-        listener_tls.tls_min_version or gateway_tls.tls_min_version,
-        listener_tls.tls_max_version or gateway_tls.tls_max_version,
-        tuple(listener_tls.cipher_suites or gateway_tls.cipher_suites or ()),
-    )
+    """Return the TLS of a listener; None for plain text."""
+    sds, versions = _listener_sds(gateway_tls, listener), _tls_versions(gateway_tls, listener)
     protocols = alpn_protocols(draft.protocol(listener.protocol))
-    if sds is not None and sds.cert_resource:
-        cluster = sds.cluster_name or (gateway_tls.sds.cluster_name if gateway_tls.sds is not None else "")
-        return parts.ServerTls(False, (), sds.cert_resource, cluster, protocols, versions)
-    draft.add_gateway_names("ingress", {link.service.namespace for _, link, _ in routed})
-    for _, link, _ in routed:
-        draft.dns_names.update(host for host in link.hosts or () if host != "*")
+    if sds.cert_resource:
+        return parts.ServerTls(False, (), sds.cert_resource, sds.cluster_name, protocols, versions)
+    if not gateway_tls.enabled and (listener.tls is None or not listener.tls.enabled):
+        return None
+    draft.add_gateway_names("ingress", {item.link.service.namespace for item in routed})
+    for item in routed:
+        draft.dns_names.update(without_port(host) for host in item.link.hosts or () if host != ANY)
     return parts.ServerTls(False, alpn=protocols, versions=versions)

@@ -46,7 +46,8 @@ class Attribution:
 
 
 def _outbound(snapshot: Snapshot, cluster: Cluster | None, item: Observation) -> tuple[Pair, Detail] | None:
-    if cluster is None or not cluster.service or cluster.name.startswith((naming.LOCAL_CLUSTER, naming.detection(""))):
+    local_prefixes = naming.LOCAL_CLUSTER, naming.detection(naming.LOCAL_CLUSTER)
+    if cluster is None or not cluster.service or cluster.name.startswith(local_prefixes):
         return None
     if snapshot.kind in (ServiceKind.MESH_GATEWAY, ServiceKind.TERMINATING_GATEWAY):  # They pass on others' calls.
         return None

@@ -26,6 +26,8 @@ class Service(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.name = name
         self.headers: dict[str, str] = {}
+        self.lines = http.client.HTTPMessage()
+        """The headers with all their values."""
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
@@ -37,6 +39,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Respond with the service's name."""
         assert isinstance(self.server, Service)
         self.server.headers = {name.lower(): value for name, value in self.headers.items()}
+        self.server.lines = self.headers
         body = self.server.name.encode()
         self.send_response(500 if self.path.startswith("/broken") else 200)
         self.send_header("Content-Length", str(len(body)))

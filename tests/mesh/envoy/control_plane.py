@@ -2,7 +2,7 @@
 
 import queue
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -22,6 +22,9 @@ class _Stream:
         self.events: queue.Queue[Any] = queue.Queue()
         self.names: dict[str, list[str]] = {}
         self.sent: dict[str, dict[str, str]] = {}
+        self.answered: dict[str, dict[str, str]] = {}
+        """By type: the versions in the last response that the Envoy has accepted or rejected."""
+        self._unanswered: dict[str, dict[str, str]] = {}
         self.node = ""
         threading.Thread(target=self._read, args=(requests,), daemon=True).start()
 
@@ -43,6 +46,8 @@ class _Stream:
                 if event.HasField("error_detail"):
                     self._plane.refused.append(event.error_detail.message)
                 kind, names = event.type_url, list(event.resource_names)
+                if event.response_nonce in self._unanswered:
+                    self.answered[kind] = self._unanswered.pop(event.response_nonce)
                 if self.names.get(kind) != names:
                     self.sent.pop(kind, None)
                 self.names[kind] = names
@@ -57,6 +62,7 @@ class _Stream:
                     continue
                 self.sent[kind] = versions
                 number += 1
+                self._unanswered[str(number)] = versions
                 bodies = [discovery_pb2.Resource.FromString(one.encoded).resource for one in wanted.values()]
                 yield discovery_pb2.DiscoveryResponse(
                     type_url=kind, version_info=str(number), nonce=str(number), resources=bodies
@@ -80,6 +86,11 @@ class ControlPlane:
         self.resources[node] = resources
         if node in self.streams:
             self.streams[node].events.put("changed")
+
+    def has_answered(self, node: str, kind: str, names: Iterable[str]) -> bool:
+        """Return whether a node has accepted or rejected the current versions of some resources."""
+        answered = self.streams[node].answered.get(kind, {}) if node in self.streams else {}
+        return all(answered.get(name) == self.resources[node][kind][name].version for name in names)
 
     def stop(self) -> None:
         """End all streams."""

@@ -94,7 +94,20 @@ class Stand(World):
         service = await self.register(node, HOST, Service=name, Address=HOST, Kind=kind, Port=port, Proxy=proxy, **more)
         self.proxies[name] = service
         await self.push()
+        self.start_envoy(name)
+
+    def start_envoy(self, name: str) -> None:
+        """Start the Envoy that gets the resources of a name."""
         self.processes[name] = self._run(name)
+
+    def restart_envoy(self, name: str) -> None:
+        """Replace an Envoy with one that has no resources, and forget what was rejected."""
+        self.processes[name].kill()
+        self.processes[name].wait()
+        self.plane.resources.pop(name, None)
+        self.plane.streams.pop(name, None)
+        self.plane.refused.clear()
+        self.start_envoy(name)
 
     async def push(self) -> None:
         """Bring every Envoy up to date."""

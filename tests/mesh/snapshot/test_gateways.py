@@ -48,7 +48,7 @@ async def test_an_ingress_gateway_routes_by_host(world: World) -> None:
     assert isinstance(handler, TcpProxy) and handler.clusters[0].cluster == f"db.{TAIL}"
     assert [cluster(found, f"{name}.{TAIL}").limits.connections for name in ("db", "web")] == [7, None]
     outliers = [cluster(found, f"{name}.{TAIL}").outliers for name in ("web", "db")]
-    assert outliers == [OutlierDetection(2.0, 9, None, 30), OutlierDetection(None, 3, None, 40)]
+    assert outliers == [OutlierDetection(2.0, 9, None, 30), OutlierDetection(2.0, 3, None, 40)]
 
 
 @pytest.mark.parametrize("kind", ["ingress-gateway", "api-gateway"])
