@@ -1,6 +1,6 @@
 """The services behind a gateway, from its configuration entry. Pure; the table is `server.state.gateways`."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
 from model.kinds import ServiceKind
@@ -34,18 +34,13 @@ def linked_namespaces(entry: GatewayEntry) -> set[Stored]:
     return {resolve(listed.namespace, entry.namespace) for listed in services}
 
 
-def compose_links(
-    entry: GatewayEntry, services: Iterable[ServiceRef], in_mesh: Callable[[ServiceRef], bool]
-) -> list[GatewayService]:
-    """Return the links of a gateway to the services that it names or that its wildcards cover.
+def compose_links(entry: GatewayEntry, covered: Sequence[ServiceRef]) -> list[GatewayService]:
+    """Return the links of a gateway to the services that it names, and by its wildcards to the `covered` ones.
 
-    An ingress gateway's wildcard covers the services in the mesh, a terminating gateway's covers all services.
-    `services` are plain services of the catalog, and `in_mesh` returns whether one has instances in the mesh. The links
-    carry no indexes.
+    The links carry no indexes.
     """
     gateway = ServiceRef(entry.name, entry.namespace)
     if isinstance(entry, IngressGatewayConfigEntry):
-        covered = list(filter(in_mesh, services))
         return [
             GatewayService(
                 gateway=gateway,
@@ -71,7 +66,7 @@ def compose_links(
             disable_auto_host_rewrite=linked.disable_auto_host_rewrite,
             from_wildcard=linked.name == WILDCARD,
         )
-        for linked, service in _expand(entry, entry.services or (), list(services))
+        for linked, service in _expand(entry, entry.services or (), covered)
     ]
 
 

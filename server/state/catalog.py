@@ -378,15 +378,15 @@ class Catalog(CatalogTables):
             self._indexes.drop(node_part(NodeName(node)))
             self._indexes.set(index, NODE_EXTINCTION)
 
-    def _presence(self, service: NodeService) -> dict[str, tuple[bool, bool]]:
+    def _presence(self, service: NodeService) -> dict[str, tuple[bool, ...]]:
         """Return for each name of an instance whether a plain service has it, and whether the mesh serves it."""
         names = (service.service if not service.kind else "", connect_name(service))
         return {name: self._presence_of(name) for name in names if name}
 
-    def _presence_of(self, name: str) -> tuple[bool, bool]:
-        return self.has_instances("", name), self.is_in_mesh(name)
+    def _presence_of(self, name: str) -> tuple[bool, ...]:
+        return self.has_instances("", name), self.is_in_mesh(name), self.is_all_native(name)
 
-    def _notify_presence_change(self, index: int, before: dict[str, tuple[bool, bool]]) -> None:
+    def _notify_presence_change(self, index: int, before: dict[str, tuple[bool, ...]]) -> None:
         for name, presence in before.items():
             if self._presence_of(name) != presence:
                 for hook in self.hooks.on_service_change:

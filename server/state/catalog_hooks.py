@@ -16,7 +16,7 @@ class CatalogHooks:
         """Raises RpcError unless a namespace may be written."""
         self.on_node_deleted: list[Callable[[int, str], None]] = []
         self.on_service_change: list[Callable[[int, ServiceRef], None]] = []
-        """Called with the index when a plain service appears or vanishes, or enters the mesh or leaves it."""
+        """Called with the index when a plain service appears, vanishes, or changes how it takes part in the mesh."""
         self.on_instance_change: Callable[[int, NodeService | None, NodeService | None], None] = lambda *_: None
         """Called with the index, and the old and the new version of an instance, just before its table changes."""
         self.on_server_change: list[Callable[[int], None]] = []

@@ -113,6 +113,9 @@ class CatalogTables:
             lambda row: ("", GRPC_NATIVE) if is_grpc_program(row.service) else (row.service.kind,)
         )
         self._native_instances = index_instances(lambda row: (row.service.kind,) if row.service.connect.native else ())
+        self._native_instances_by_name = index_instances(
+            lambda row: (kind_and_name("", row.service.service),) if row.service.connect.native else ()
+        )
         self._instances_by_kind_and_name = index_instances(
             lambda row: (kind_and_name(row.service.kind, row.service.service),)
         )
@@ -244,6 +247,11 @@ class CatalogTables:
     def is_in_mesh(self, name: str) -> bool:
         """Return whether a service has proxies or native instances."""
         return ServiceName(name) in self._instances_by_connect_name.keys
+
+    def is_all_native(self, name: str) -> bool:
+        """Return whether a service has instances, and all of them speak the mesh's TLS themselves."""
+        key = kind_and_name("", name)
+        return 0 < self._native_instances_by_name.count(key) == self._instances_by_kind_and_name.count(key)
 
     def service_spelling(self, name: str) -> str:
         """Return a service's name as its instances spell it; unchanged if any has this spelling, or there are none."""

@@ -111,7 +111,7 @@ class Gateways:
             msgspec.structs.replace(row, service_kind=self._kind_of(row.service))
             if is_terminating and (not row.from_wildcard or row.service in destinations)
             else row
-            for row in compose_links(entry, candidates, self._is_in_mesh)
+            for row in compose_links(entry, [item for item in candidates if self._suits(entry, item)])
         ]
 
     def _gateways_over(self, namespace: Stored, kind: str) -> list[Any]:
@@ -134,7 +134,7 @@ class Gateways:
 
     def _relink(self, index: int, entry: Any, service: ServiceRef, is_covered: bool, kind: str) -> list[GatewayService]:
         """Replace a gateway's links to one service, which wildcards may cover or not; return those that changed."""
-        links = compose_links(entry, [service] if is_covered else [], self._is_in_mesh)
+        links = compose_links(entry, [service] if is_covered and self._suits(entry, service) else [])
         new_links = [msgspec.structs.replace(row, service_kind=kind) for row in links if row.service == service]
         return self._replace_links(index, ServiceRef(entry.name, entry.namespace), new_links, service)
 
@@ -172,8 +172,15 @@ class Gateways:
     def _is_registered(self, service: ServiceRef) -> bool:
         return self._catalog.within(service.namespace).has_instances("", service.name)
 
-    def _is_in_mesh(self, service: ServiceRef) -> bool:
-        return self._catalog.within(service.namespace).is_in_mesh(service.name)
+    def _suits(self, entry: Any, service: ServiceRef) -> bool:
+        """Return whether a gateway's wildcard may cover a service, given the protocol that the gateway speaks to it.
+
+        An ingress gateway needs an instance that accepts the mesh's TLS, and a terminating one an instance without it.
+        """
+        catalog = self._catalog.within(service.namespace)
+        if isinstance(entry, TerminatingGatewayConfigEntry):
+            return not catalog.is_all_native(service.name)
+        return catalog.is_in_mesh(service.name)
 
     def _kind_of(self, service: ServiceRef) -> str:
         """Return the kind of a name according to the catalog or an entry."""

@@ -1,5 +1,7 @@
 """Queries about gateways: the services behind one, and the gateways in front of a service."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from mesh.chains import protocol_of
@@ -10,9 +12,19 @@ from server.state.catalog_tables import Instance
 from server.state.store import Store
 
 
+def _depends_on_protocol(row: GatewayService) -> bool:
+    return row.from_wildcard and row.gateway_kind == ServiceKind.INGRESS_GATEWAY
+
+
+def _protocols_index(store: Store, rows: Iterable[GatewayService]) -> int:
+    """Return the index of the entries that decide which of some links are valid; 0 if all always are."""
+    namespaces = {row.service.namespace for row in rows if _depends_on_protocol(row)}
+    return store.config_entries.index_in(*namespaces) if namespaces else 0
+
+
 def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) -> bool:
     """Return whether a link is valid: a wildcard listener accepts only services with its protocol."""
-    if not row.from_wildcard or row.gateway_kind != ServiceKind.INGRESS_GATEWAY:
+    if not _depends_on_protocol(row):
         return True
     return protocol_of(store.config_entries.lookup(watch), row.service.name, "", row.service.namespace) == row.protocol
 
@@ -20,7 +32,7 @@ def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) ->
 def services_behind(store: Store, gateway: ServiceRef, watch: Watch | None) -> tuple[list[GatewayService], int]:
     """Return the services behind a gateway, and the index to wait from."""
     rows, index = store.gateways.list_services(gateway, watch)
-    return [row for row in rows if _protocol_matches(store, row, watch)], index
+    return [row for row in rows if _protocol_matches(store, row, watch)], max(index, _protocols_index(store, rows))
 
 
 def connect_instances(
@@ -45,7 +57,7 @@ def ingress_instances(store: Store, service: ServiceRef, watch: Watch | None) ->
     links = [
         row for row in store.gateways.list_gateways(service, watch) if row.gateway_kind == ServiceKind.INGRESS_GATEWAY
     ]
-    index = store.gateways.index_in(service.namespace)
+    index = max(store.gateways.index_in(service.namespace), _protocols_index(store, links))
     instances: list[Instance] = []
     for gateway in dict.fromkeys(row.gateway for row in links if _protocol_matches(store, row, watch)):
         rows, gateway_index = store.catalog.within(gateway.namespace).service_instances(gateway.name, watch)

@@ -207,3 +207,31 @@ def test_the_hosts_of_an_api_gateway_have_many_forms(api_gateway, host):
     port = api_gateway({"Services": [{"Name": "site"}]}, hostname=host, Hostnames=[host])
     until(lambda: outcome(port, host) == "site")
     assert outcome(port, "other.example") == 404
+
+
+def test_a_wildcard_follows_the_protocol_of_a_service(server, mesh, ingress):
+    server.write_entry("service-defaults", "late", Protocol="tcp")
+    mesh.service("late")
+    port = ingress({"Name": "*"})
+    until(lambda: outcome(port, "site.ingress.consul") == "site")
+    assert outcome(port, "late.ingress.consul") == 404
+    server.write_entry("service-defaults", "late", Protocol="http")
+    until(lambda: outcome(port, "late.ingress.consul") == "late")
+
+
+def test_the_wildcard_of_a_terminating_gateway_leaves_native_services_out(server):
+    def linked():
+        return {link["Service"]["Name"] for link in server.get("catalog/gateway-services/out")} & {"early", "native"}
+
+    def register(name, is_native):
+        service = {"ID": f"{name}-{is_native}", "Service": name, "Port": 1, "Connect": {"Native": is_native}}
+        server.put("catalog/register", {"Node": "outside", "Address": "127.0.0.1", "Service": service})
+
+    register("early", True)
+    server.write_entry("terminating-gateway", "out", Services=[{"Name": "*"}])
+    register("native", True)
+    assert linked() == set()
+    register("native", False)
+    assert linked() == {"native"}
+    server.put("catalog/deregister", {"Node": "outside", "ServiceID": "native-False"})
+    assert linked() == set()
