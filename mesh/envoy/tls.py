@@ -175,9 +175,8 @@ def list_secrets(snapshot: Snapshot, clusters: Iterable[Cluster]) -> Iterator[Me
 
 def _caller_validation(name: str, bundles: list[TrustBundle]) -> Message:
     """Return the secret that verifies each trust domain by its own roots only."""
-    domains = [
-        {"name": bundle.trust_domain, "trust_bundle": _inline_source("".join(bundle.roots))} for bundle in bundles
-    ]
+    roots = {bundle.trust_domain: bundle.roots for bundle in bundles}  # Peers may share a domain, and its roots.
+    domains = [{"name": domain, "trust_bundle": _inline_source("".join(pems))} for domain, pems in roots.items()]
     config = tls_spiffe_validator_config_pb2.SPIFFECertValidatorConfig(trust_domains=domains)
     validator = extension_config("envoy.tls.cert_validator.spiffe", config)
     context = common_pb2.CertificateValidationContext(custom_validator_config=validator)

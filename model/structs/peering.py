@@ -54,6 +54,13 @@ class Peering(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     remote: RemoteInfo = RemoteInfo()
+    manual_server_addresses: Annotated[list[str] | None, HIDDEN, WIRE_OMIT] = None
+    """The external addresses in its token, such as that of a load balancer."""
+
+    @property
+    def addresses_to_dial(self) -> list[str] | None:
+        """The external addresses if there are any, whatever addresses the peer has reported for its servers."""
+        return self.manual_server_addresses or self.peer_server_addresses
 
 
 class ServiceConsumers(Wire, frozen=True):

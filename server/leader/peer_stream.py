@@ -130,7 +130,8 @@ class PeerCall(Protocol):
 class PeerStream:
     """One stream with a peer."""
 
-    def __init__(self, context: Context, peering: Peering, call: PeerCall) -> None:
+    def __init__(self, context: Context, peering: Peering, call: PeerCall, dialed_address: str = "") -> None:
+        self._dialed_address = dialed_address
         self._context = context
         self._peering = peering
         self._call = call
@@ -387,7 +388,7 @@ class PeerStream:
         default_allow = context.acl.settings.allows_connections
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
         prefix = name.removesuffix(service.name)
-        resources = {prefix + bare_name: encode(Instances(nodes=rows)) for bare_name, rows in exported.items()}
+        resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
         return resources, frozenset(watch.topics)
 
     # Imports
@@ -477,8 +478,9 @@ class PeerStream:
     async def _import_roots(self, bundle: PeeringTrustBundle) -> None:
         """Trust a peer's CAs for its own trust domain.
 
-        If that domain is also ours or another peer's, the peering shows services, but none of the peer's certificates
-        is trusted: they could impersonate any service of the other cluster.
+        The datacenters of a federation share their domain and their roots. If the domain is ours or another peer's and
+        the roots are not, the peering shows services, but none of the peer's certificates is trusted: they could
+        impersonate any service of the other cluster.
         """
         if len(bundle.root_pems or ()) > MAX_ROOTS:
             raise InvalidExport(f"a peer has more than {MAX_ROOTS} roots")
@@ -489,14 +491,10 @@ class PeerStream:
             roots = [certificates.to_pem(certificates.load_certificate(pem)) for pem in bundle.root_pems or ()]
         except CertificateError as error:
             raise InvalidExport(f"a root cannot be read: {error}") from None
-        others = self._context.fsm.store.peerings.all_bundles()[0]
-        owners = {
-            other_bundle.trust_domain.lower(): f"peer {other_bundle.peer_name}"
-            for other_bundle in others
-            if other_bundle.peer_name != self._peering.name
-        }
-        owners[self._context.ca.trust_domain.lower()] = "this cluster"
-        if (owner := owners.get(bundle.trust_domain.lower())) is not None:
+        row = self._context.fsm.store.peerings.rows.get(self._peering.id)
+        if row is not None and row.peer_id and roots and set(roots) != set(row.peer_ca_pems or ()):
+            await change_peering(self._context, row, peer_ca_pems=roots)  # Those of its token may have been retired.
+        if owner := self._find_other_owner(bundle.trust_domain, roots):
             log.warning(
                 "peer %s has the trust domain of %s (%s): its services are listed, but the mesh cannot call them or be "
                 "called by them; give one cluster another connect.ca_config.cluster_id",
@@ -514,8 +512,23 @@ class PeerStream:
             return  # Each stream sends it again, and a write wakes all proxies.
         await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, new_bundle)
 
+    def _find_other_owner(self, trust_domain: str, roots: list[str]) -> str:
+        """Describe a cluster that has this trust domain and none of these roots; "" if there is none."""
+        store = self._context.fsm.store
+        own_roots = [root.root_cert for root in store.connect_ca.list_roots()[0]]
+        own = PeeringTrustBundle(trust_domain=self._context.ca.trust_domain, root_pems=own_roots)
+        for other in (own, *store.peerings.all_bundles()[0]):
+            is_related = bool({pem.strip() for pem in roots} & {pem.strip() for pem in other.root_pems or ()})
+            is_same_domain = other.trust_domain.lower() == trust_domain.lower()
+            if other.peer_name != self._peering.name and is_same_domain and not is_related:
+                return f"peer {other.peer_name}" if other.peer_name else "this cluster"
+        return ""
+
     async def _import_addresses(self, addresses: list[str]) -> None:
-        """Store the addresses of the peer's servers, if we are the side that dials."""
+        """Store the addresses of the peer's servers, if we dial and its token had no external addresses.
+
+        The old ones stay unless the stream shows that a new one works: earlier releases did not mark external ones.
+        """
         if len(addresses) > MAX_ROOTS:
             raise InvalidExport(f"a peer has more than {MAX_ROOTS} servers")
         for address in addresses:
@@ -524,11 +537,24 @@ class PeerStream:
             except RpcError as error:
                 raise InvalidExport(error.text) from None
         row = self._context.fsm.store.peerings.rows.get(self._peering.id)
-        if row is not None and row.peer_id:
+        if row is not None and row.peer_id and not row.manual_server_addresses:
             old_addresses = row.peer_server_addresses or []
-            if not set(addresses) <= set(old_addresses):
-                merged = list(dict.fromkeys((*addresses, *old_addresses)))
-                await change_peering(self._context, row, peer_server_addresses=merged[:MAX_ROOTS])
+            kept = () if self._dialed_address in addresses else old_addresses
+            merged = list(dict.fromkeys((*addresses, *kept)))[:MAX_ROOTS]
+            if set(merged) != set(old_addresses):
+                await change_peering(self._context, row, peer_server_addresses=merged)
+
+
+def _encode_instances(rows: list[CheckServiceNode]) -> bytes:
+    """Encode the instances of a service; if they are too large for one message, without the details of their nodes."""
+    value = encode(Instances(nodes=rows))
+    if len(value) <= MAX_RESOURCE:
+        return value
+    reduced = []
+    for row in rows:
+        node = row.node and msgspec.structs.replace(row.node, id="", meta=None, tagged_addresses=None)
+        reduced.append(msgspec.structs.replace(row, node=node))
+    return encode(Instances(nodes=reduced))
 
 
 def _digest(value: bytes) -> bytes:

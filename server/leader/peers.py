@@ -148,7 +148,7 @@ class PeerStreams:
             if row is None or row.state in (DELETING, TERMINATED):
                 return
             started, problems, is_misrouted = asyncio.get_running_loop().time(), [], False
-            for address in (*mesh_gateway_addresses(context, wan=False), *(row.peer_server_addresses or ())):
+            for address in (*mesh_gateway_addresses(context, wan=False), *(row.addresses_to_dial or ())):
                 try:
                     await self._run_stream(row, address)
                 except Terminated:
@@ -186,7 +186,7 @@ class PeerStreams:
             )
             call.send(encode(PeerMessage(open=opening)))
             first = await _receive_within(OPEN_TIMEOUT, call.receive())
-            stream = PeerStream(context, row, call)
+            stream = PeerStream(context, row, call, address)
             stream.receive(first)
 
             async def listen() -> None:
@@ -198,6 +198,10 @@ class PeerStreams:
                     await change_peering(context, row, state=ACTIVE)
                 log.info("connected to a peer: peer=%s address=%s", row.name, address)
                 await race(stream.run(), listen())
+            except CallError:
+                if stream.is_terminated:
+                    raise Terminated from None
+                raise
             finally:
                 current = context.fsm.store.peerings.rows.get(row.id)
                 if current is None or current.state == DELETING:
@@ -229,10 +233,10 @@ class PeerStreams:
             [secret for secret in (secrets.pending, secrets.active) if secret] if secrets is not None else []
         )
         matching = [secret for secret in valid_secrets if hmac.compare_digest(secret.encode(), given_secret)]
-        if secrets is None or not matching:
+        if secrets is None or not matching or row.state == TERMINATED:
             raise CallError(Code.UNAUTHENTICATED, "the secret of the stream is wrong")
         if matching[0] == secrets.pending:
-            secrets = msgspec.structs.replace(secrets, establishment="", pending="", active=matching[0])
+            secrets = msgspec.structs.replace(secrets, pending="", active=matching[0])
         remote = opening.remote or RemoteInfo()
         if len(remote.datacenter) + len(remote.partition) > MAX_REMOTE_INFO:
             raise CallError(Code.INVALID_ARGUMENT, "the name of the datacenter is too long")
@@ -374,8 +378,6 @@ class _InboundStream:
 
 
 def trusted_roots(peerings: Peerings, row: Peering) -> list[str]:
-    """Return the CAs that sign for a peer's servers: those in its token, and those that it has sent
-    since.
-    """
+    """Return the CAs that sign for a peer's servers: those of the peering, and of its trust bundle."""
     bundle = peerings.bundles.get(row.name)
     return list(dict.fromkeys((*(row.peer_ca_pems or ()), *((bundle.root_pems or ()) if bundle is not None else ()))))

@@ -60,6 +60,7 @@ PEERING = Message(
     create_index=11,
     modify_index=12,
     remote=(17, REMOTE.extend(OMIT_EMPTY)),
+    manual_server_addresses=18,
 )
 BUNDLE = Message(
     PeeringTrustBundle,

@@ -46,6 +46,7 @@ from model.structs.peering import (
     PeeringToken,
     PeeringTokenRequest,
     PeeringTokenResponse,
+    PeeringTrustBundle,
     PeeringWrite,
     RemoteInfo,
 )
@@ -64,14 +65,14 @@ MAX_ADDRESSES = 64
 MAX_ATTEMPTS = 3
 """Attempts over all addresses of a token, with a short delay between them."""
 MAX_GATEWAY_ATTEMPTS = 12
-"""Attempts while an address leads to a follower: a gateway may choose the leader the next time."""
+"""Attempts while an address leads to a follower, or our own gateways may not have their route to the peer yet."""
 PAUSE = 0.5
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _HOST = re.compile(r"\w([\w.-]{0,251}\w)?\.?", re.ASCII)
 
 
 def mesh_gateway_addresses(context: Context, wan: bool) -> list[str]:
-    """Return the addresses of the healthy mesh gateways, for other clusters (`wan`) or for this one.
+    """Return the addresses of the healthy mesh gateways, or else of all, for other clusters (`wan`) or for this one.
 
     Empty unless the `mesh` entry routes the traffic between peers' servers through them.
     """
@@ -80,7 +81,8 @@ def mesh_gateway_addresses(context: Context, wan: bool) -> list[str]:
     if not uses_mesh_gateways(mesh):
         return []
     instances, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY)
-    endpoints = endpoints_of(store.catalog.with_checks(instances), wan)
+    rows = store.catalog.with_checks(instances)
+    endpoints = endpoints_of(rows, wan) or endpoints_of((msgspec.structs.replace(row, checks=[]) for row in rows), wan)
     return [format_address(endpoint.address, endpoint.port) for endpoint in endpoints]
 
 
@@ -89,9 +91,13 @@ def server_addresses(context: Context) -> list[str]:
     mesh, _ = context.fsm.store.config_entries.get(EntryKind.MESH, "mesh")
     if uses_mesh_gateways(mesh):
         return mesh_gateway_addresses(context, wan=True)
-    return sorted(
-        member.grpc_tls for member in context.server_members() if member.grpc_tls and member.status == "alive"
-    )
+    addresses = []
+    for member in context.server_members():
+        if member.grpc_tls and member.status == "alive":
+            node = context.fsm.store.catalog.node(member.name)
+            wan = (node.tagged_addresses or {}).get("wan") if node is not None else None
+            addresses.append(format_address(wan, int(member.grpc_tls.rpartition(":")[2])) if wan else member.grpc_tls)
+    return sorted(addresses)
 
 
 def require_peering(context: Context) -> None:
@@ -124,7 +130,12 @@ def with_stream_status(context: Context, row: Peering, watch: Watch | None) -> P
         watch.track(topics.TRUST_BUNDLES)
     bundle = context.fsm.store.peerings.bundles.get(row.name)
     roots = bundle.root_pems if bundle is not None else None
-    row = msgspec.structs.replace(row, state=state, peer_ca_pems=row.peer_ca_pems if row.peer_id else roots)
+    row = msgspec.structs.replace(
+        row,
+        state=state,
+        peer_ca_pems=row.peer_ca_pems if row.peer_id else roots,
+        peer_server_addresses=row.addresses_to_dial,
+    )
     return row if status is None else msgspec.structs.replace(row, stream_status=status)
 
 
@@ -159,11 +170,27 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     elif not authz.allowed_some("service", "write"):
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
+    bundles = _with_common_roots(bundles)
     if args.name:
         consumers, exports_index = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
-        bundles = [bundle for bundle in bundles if bundle.peer_name in consumers]
+        # Callers from a datacenter of our own federation are local ones: a peer's intentions would apply to all those.
+        own_domain = context.ca.trust_domain.lower()
+        bundles = [item for item in bundles if item.peer_name in consumers and item.trust_domain.lower() != own_domain]
         index = max(index, exports_index)
     return IndexedTrustBundles(bundles=bundles, index=index)
+
+
+def _with_common_roots(bundles: list[PeeringTrustBundle]) -> list[PeeringTrustBundle]:
+    """Leave peers that share a trust domain only the roots that all of them have, so that none can act as another."""
+    common: dict[str, set[str]] = {}
+    for bundle in bundles:
+        roots = {pem.strip() for pem in bundle.root_pems or ()}
+        common.setdefault(bundle.trust_domain.lower(), roots).intersection_update(roots)
+    trusted = []
+    for bundle in bundles:
+        if pems := [pem for pem in bundle.root_pems or () if pem.strip() in common[bundle.trust_domain.lower()]]:
+            trusted.append(msgspec.structs.replace(bundle, root_pems=pems))
+    return trusted
 
 
 @write("Peering.GenerateToken")
@@ -192,9 +219,9 @@ async def generate_token(context: Context, args: PeeringTokenRequest) -> Peering
     )
     if row.peer_id:
         raise RpcError(f'this cluster has connected to "{row.name}" with a token of that cluster; delete it first')
-    if row.state in (TERMINATED, DELETING):  # The store refuses the latter, whose token would be useless.
-        row = msgspec.structs.replace(row, state=PENDING)
     old_secrets = store.peerings.secrets.get(row.id) or PeeringSecrets(peering_id=row.id)
+    if row.state in (TERMINATED, DELETING):  # The store refuses the latter, whose token would be useless.
+        row, old_secrets = msgspec.structs.replace(row, state=PENDING), PeeringSecrets(peering_id=row.id)
     secrets = msgspec.structs.replace(old_secrets, establishment=context.uuid())
     await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))
     token = PeeringToken(
@@ -283,6 +310,7 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
         peer_ca_pems=token.ca or None,
         peer_server_name=token.server_name,
         peer_server_addresses=token.server_addresses,
+        manual_server_addresses=token.manual_server_addresses or None,
         remote=token.remote,
     )
     await propose(context, CommandType.PEERING, PeeringWrite(peering=row))
@@ -310,8 +338,9 @@ async def _exchange_secret(context: Context, token: PeeringToken) -> str:
             break
         if attempt:
             await asyncio.sleep(PAUSE)
-        is_misrouted = False
-        for address in (*mesh_gateway_addresses(context, wan=False), *(token.server_addresses or ())):
+        gateways = mesh_gateway_addresses(context, wan=False)
+        is_misrouted = bool(gateways)
+        for address in (*gateways, *(token.server_addresses or ())):
             try:
                 response = await client.call_unary(address, tls, token.server_name, EXCHANGE, request)
                 secret = decode(ExchangeSecretResponse, response).stream_secret
@@ -341,10 +370,9 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
     if row is None or secrets is None or not expected or not is_valid:
         raise WrongPeeringSecret()
     pending = context.uuid()
-    state = ESTABLISHING if row.state == PENDING else row.state
-    change = PeeringWrite(
-        peering=msgspec.structs.replace(row, state=state), secrets=msgspec.structs.replace(secrets, pending=pending)
-    )
+    state = ESTABLISHING if row.state in (PENDING, TERMINATED) else row.state
+    secrets = PeeringSecrets(row.id, pending=pending, active="" if row.state == TERMINATED else secrets.active)
+    change = PeeringWrite(peering=msgspec.structs.replace(row, state=state), secrets=secrets)
     await propose(context, CommandType.PEERING, change)
     return ExchangeSecretResponse(stream_secret=pending)
 

@@ -1,11 +1,15 @@
-"""A peering outlasts the root that was in its token, and its deletion reaches a peer that is busy importing."""
+"""The roots and addresses of a peer follow its reports, and a deletion reaches a peer that is busy importing."""
 
 import asyncio
 from unittest import mock
 
+import pytest
+
 from eventloop.tasks import Tasks
+from model.codec.wire import Wire
 from model.commands import CommandType
-from model.structs.peer_stream import Nothing, Open, PeerMessage, encode
+from model.structs.messages.peering_messages import PEERING
+from model.structs.peer_stream import ADDRESSES, BUNDLE, Nothing, Open, PeerMessage, ServerAddresses, encode
 from model.structs.peering import (
     ACTIVE,
     DELETING,
@@ -24,6 +28,7 @@ from server.peering_port import STREAM
 from server.query.writes import propose
 from server.state.store import Store
 from tests.server.certificate_authority.mesh_server import MeshServer
+from tests.server.endpoints.mesh.entries import put
 from tests.support.waiting import until_async
 
 TERMINATION = encode(PeerMessage(terminated=Nothing()))
@@ -83,3 +88,74 @@ def test_a_peers_new_roots_vouch_for_its_servers() -> None:
     peerings.bundles.put(PeeringTrustBundle(peer_name="east", root_pems=["first", "second"]))
     peerings.bundles.put(PeeringTrustBundle(peer_name="west", root_pems=["third"]))
     assert trusted_roots(peerings, row) == ["first", "second"]
+
+
+async def test_a_terminated_peering_accepts_no_stream() -> None:
+    server = await create_server(Peering(id="1", name="west", state=TERMINATED))
+    with pytest.raises(CallError, match="secret"):
+        await PeerStreams(server).authenticate(Open(peer_id="1", stream_secret="secret"), mock.Mock())
+
+
+async def receive_resource(server: MeshServer, row: Peering, url: str, resource: Wire, dialed: str = "") -> Peering:
+    """Let a peer send a resource, and return the peering afterwards."""
+    stream = PeerStream(server, row, mock.Mock(), dialed)
+    assert await stream._import_or_problem(url, "name", encode(resource)) is None
+    return server.store.peerings.rows.get(row.id)
+
+
+@pytest.mark.parametrize(
+    ("manual", "dialed", "expected"),
+    [
+        (None, "a:1", ["a:1", "c:1"]),
+        (None, "b:1", ["a:1", "c:1", "b:1"]),
+        (["balancer:1"], "balancer:1", ["balancer:1"]),
+    ],
+)
+async def test_reported_addresses_replace_all_but_external_ones(manual, dialed, expected) -> None:
+    row = Peering(
+        id="1", name="east", peer_id="2", peer_server_addresses=["a:1", "b:1"], manual_server_addresses=manual
+    )
+    server = await create_server(row)
+    row = await receive_resource(server, row, ADDRESSES, ServerAddresses(addresses=["a:1", "c:1"]), dialed)
+    assert PEERING.decode(PEERING.encode(row)).addresses_to_dial == expected
+    assert (await server.call("Peering.List")).peerings[0].peer_server_addresses == expected
+
+
+async def create_root() -> str:
+    server = MeshServer()
+    await server.ca.initialize()
+    return server.store.connect_ca.list_roots()[0][0].root_cert
+
+
+async def test_a_retired_root_of_the_token_is_no_longer_trusted() -> None:
+    old, new = await create_root(), await create_root()
+    row = Peering(id="1", name="east", peer_id="2", peer_ca_pems=[old])
+    server = await create_server(row)
+    row = await receive_resource(server, row, BUNDLE, PeeringTrustBundle(trust_domain="east.consul", root_pems=[new]))
+    assert trusted_roots(server.store.peerings, row) == [new]
+
+
+async def test_peers_of_one_trust_domain_get_only_their_common_roots() -> None:
+    shared, other = await create_root(), await create_root()
+    server = await create_server(Peering(id="0", name="unused"))
+    own, own_domain = server.store.connect_ca.list_roots()[0][0].root_cert, server.ca.trust_domain
+    sent = {
+        "east": ("far.consul", [shared]),
+        "north": ("far.consul", [other]),
+        "sibling": (own_domain, [own]),
+        "stranger": (own_domain, [other]),
+        "west": ("far.consul", [shared, other]),
+    }
+    for name, (domain, roots) in sent.items():
+        row = Peering(id=name, name=name)
+        await change_peering(server, row)
+        await receive_resource(server, row, BUNDLE, PeeringTrustBundle(trust_domain=domain, root_pems=roots))
+    lines = [{"Name": "web", "Consumers": [{"Peer": name} for name in sent]}]
+    await put(server, Kind="exported-services", Name="default", Services=lines)
+
+    async def list_roots(service: str) -> dict[str, list[str]]:
+        reply = await server.call("Peering.TrustBundles", name=service)
+        return {bundle.peer_name: bundle.root_pems for bundle in reply.bundles}
+
+    assert await list_roots("web") == {"east": [shared], "west": [shared]}
+    assert await list_roots("") == {"east": [shared], "west": [shared], "sibling": [own]}

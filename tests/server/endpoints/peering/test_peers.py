@@ -100,6 +100,8 @@ async def test_only_the_latest_tokens_secret_is_exchanged_for_a_stream_secret() 
         "Peering.ExchangeSecret", peer_id=new.peer_id, establishment_secret=new.establishment_secret
     )
     assert answer.stream_secret
+    with pytest.raises(RpcError, match="invalid peering establishment secret"):
+        await server.call("Peering.ExchangeSecret", peer_id=new.peer_id, establishment_secret=new.establishment_secret)
     assert (await server.call("Peering.List")).peerings[0].state == "ESTABLISHING"
 
 
