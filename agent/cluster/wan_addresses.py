@@ -55,8 +55,13 @@ def _wan_as_lan(tagged: Mapping[str, T]) -> dict[str, T]:
     return {f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged}
 
 
+def _is_near(row: Node | ServiceNode, own: str, for_dns: bool) -> bool:
+    """Return whether a row keeps its addresses. A peer's datacenter may have any name; only DNS translates its rows."""
+    return not for_dns if row.peer_name else row.datacenter == own
+
+
 def _translate_node(node: Node, own: str, for_dns: bool) -> Node:
-    if node.datacenter == own or not node.tagged_addresses:
+    if _is_near(node, own, for_dns) or not node.tagged_addresses:
         return node
     if not for_dns:
         return replace(node, address=wan_address(node.address, node.tagged_addresses))
@@ -74,13 +79,13 @@ def _translate_service(service: NodeService, for_dns: bool) -> NodeService:
 
 
 def _translate_instance(row: CheckServiceNode, own: str, for_dns: bool) -> CheckServiceNode:
-    if row.node is None or row.service is None or row.node.datacenter == own:
+    if row.node is None or row.service is None or _is_near(row.node, own, for_dns):
         return row
     return replace(row, node=_translate_node(row.node, own, for_dns), service=_translate_service(row.service, for_dns))
 
 
 def _translate_service_node(row: ServiceNode, own: str) -> ServiceNode:
-    if row.datacenter == own:
+    if _is_near(row, own, for_dns=False):
         return row
     address, port = _wan_endpoint(row.service_address, row.service_port, row.service_tagged_addresses)
     node_address = wan_address(row.address, row.tagged_addresses)
@@ -88,14 +93,14 @@ def _translate_service_node(row: ServiceNode, own: str) -> ServiceNode:
 
 
 def _translate_node_services(found: NodeServices, own: str, for_dns: bool) -> NodeServices:
-    if found.node is None or found.node.datacenter == own:
+    if found.node is None or _is_near(found.node, own, for_dns):
         return found
     services = {key: _translate_service(service, for_dns) for key, service in (found.services or {}).items()}
     return replace(found, node=_translate_node(found.node, own, for_dns), services=services)
 
 
 def _translate_service_list(found: NodeServiceList, own: str, for_dns: bool) -> NodeServiceList:
-    if found.node is None or found.node.datacenter == own:
+    if found.node is None or _is_near(found.node, own, for_dns):
         return found
     services = found.services and [_translate_service(service, for_dns) for service in found.services]
     return replace(found, node=_translate_node(found.node, own, for_dns), services=services)

@@ -1,10 +1,12 @@
-"""What a peer receives about an exported service: its location and health, and nothing else.
+"""What a peer receives about an exported service: its instances, their nodes, and their health.
 
-Nodes have only a name and an address, and checks are reduced to one with the worst status. A service in the mesh is
-reached through our mesh gateways, which the peer treats as the service's proxies.
+Checks are reduced to one with the worst status. A service in the mesh is reached through our mesh gateways, which the
+peer treats as the service's proxies.
 """
 
 from collections.abc import Iterable, Sequence
+
+import msgspec
 
 from mesh import naming
 from mesh.exports import allowed_callers
@@ -21,6 +23,7 @@ from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, Servic
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import (
+    VIRTUAL_TAG,
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
@@ -34,8 +37,10 @@ from model.structs.catalog import (
     ServiceRef,
 )
 from model.structs.routing import ServiceResolverSubset
+from server.endpoints.mesh.gateways import connect_instances
 from server.endpoints.mesh.intentions import intentions_to
 from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports
+from server.leader.imports import find_wan_address
 from server.state.feature_gates import is_enabled
 from server.state.store import Store
 
@@ -72,7 +77,7 @@ def _exported_proxies(
     target = find_peer_target(exported, lookup, datacenter)
     service = target.service
     catalog = store.catalog.within(service.namespace)
-    proxies = catalog.with_checks(catalog.connect_instances(service.name, watch)[0])
+    proxies = catalog.with_checks(connect_instances(store, service, watch)[0])
     if not proxies:
         return []
     if service != exported and peer not in calling_peers(effective_exports(store, watch)[0], exported, target):
@@ -94,7 +99,10 @@ def _exported_proxies(
             GatewayIdentity(trust_domain, datacenter).uri,
         ],
     )
-    statuses = (status for subset in target.subsets for status in _statuses_in(subset, proxies))
+    statuses = [status for subset in target.subsets for status in _statuses_in(subset, proxies)]
+    if any(row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in proxies):
+        instances = catalog.with_checks(catalog.service_instances(service.name, watch)[0])
+        statuses += (status for subset in target.subsets if subset.filter for status in _statuses_in(subset, instances))
     best = min(statuses, key=CHECK_STATUSES.index, default=CRITICAL)
     gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
     return [
@@ -166,7 +174,7 @@ def _exported_row(node: Node, service: NodeService, status: str) -> CheckService
         service_name=service.service,
         namespace=service.namespace,
     )
-    exported_node = Node(node=node.node, address=node.address, datacenter=node.datacenter)
+    exported_node = msgspec.structs.replace(node, create_index=0, modify_index=0)
     return CheckServiceNode(node=exported_node, service=service, checks=[check])
 
 
@@ -174,12 +182,15 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
     assert row.node is not None
     assert row.service is not None
     service = row.service
+    tagged = {tag: item for tag, item in (service.tagged_addresses or {}).items() if not tag.startswith(VIRTUAL_TAG)}
     exported = NodeService(
         id=service.id,
         service=service.service,
         tags=service.tags,
         meta=service.meta,
         address=service.address,
+        tagged_addresses=tagged or None,
+        enable_tag_override=service.enable_tag_override,
         port=service.port,
         ports=service.ports,
         weights=service.weights,
@@ -195,13 +206,12 @@ def _gateway_as_proxy(
     assert row.node is not None
     assert row.service is not None
     gateway, name = row.service, exported.name
-    wan = (gateway.tagged_addresses or {}).get("wan")
-    address, port = (wan.address, wan.port) if wan is not None and wan.address else (gateway.address, gateway.port)
+    address, port = find_wan_address(row.node, gateway)
     service = NodeService(
         kind=CONNECT_PROXY,
         id=f"{name}{PROXY_SUFFIX}:{gateway.id}",
         service=name + PROXY_SUFFIX,
-        address=address or (row.node.tagged_addresses or {}).get("wan", "") or row.node.address,
+        address=address,
         port=port,
         weights=gateway.weights,
         proxy=ConnectProxyConfig(destination_service_name=name),

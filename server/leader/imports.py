@@ -11,20 +11,21 @@ from mesh.exports import parse_stream_name
 from mesh.services.ports import MAX_PORTS, is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
-from model.kinds import CONNECT_PROXY
-from model.names import ServiceName
+from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL
+from model.names import NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE, stored
 from model.store.row_keys import instance_key
 from model.structs.catalog import (
     VIRTUAL_TAG,
     CheckServiceNode,
+    Node,
     NodeService,
     PeeringServiceMeta,
     ServiceAddress,
     ServiceRef,
 )
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
-from server.endpoints.discovery.registration import prepare_registration
+from server.endpoints.discovery.registration import modifies_node, prepare_registration
 from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.catalog import Catalog
 
@@ -50,10 +51,25 @@ def identify_service(name: str, rows: Sequence[CheckServiceNode]) -> ServiceRef 
     if not rows:
         return None
     first = rows[0].service or NodeService()
-    service = ServiceRef(first.service, stored(first.namespace))
-    if service not in parse_stream_name(name):
-        raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
-    return service
+    for service in parse_stream_name(name):
+        if _is_instance_of(first, service):
+            return service
+    raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
+
+
+def _is_instance_of(instance: NodeService, service: ServiceRef) -> bool:
+    """The catalog finds a service regardless of case, so its instances may differ in their spelling."""
+    return (
+        ServiceName(instance.service) == ServiceName(service.name) and stored(instance.namespace) == service.namespace
+    )
+
+
+def find_wan_address(node: Node, gateway: NodeService) -> tuple[str, int]:
+    """Return the address and port at which other clusters reach a mesh gateway."""
+    wan = (gateway.tagged_addresses or {}).get("wan")
+    if wan is not None and wan.address:
+        return wan.address, wan.port or gateway.port
+    return gateway.address or (node.tagged_addresses or {}).get("wan") or node.address, gateway.port
 
 
 def diff_service(
@@ -74,14 +90,36 @@ def diff_service(
         for number, row in enumerate(rows, 1):
             if number % CHUNK_SIZE == 0:
                 yield None
-            request = _registration(peer, service, row, has_namespaces)
+            request = _without_conflicting_id(catalog, _registration(peer, service, row, has_namespaces))
             assert request.service is not None
             exported.add(instance_key(request.node, request.service.id))
             if _is_changed(catalog, request):
                 yield CommandType.REGISTER, request
+                yield from _remove_other_checks(catalog, request)
         for instance in catalog.within(service.namespace).service_instances(service.name)[0]:
             if instance_key(instance.node, instance.service.id) not in exported:
                 yield _removal(peer, instance.node, instance.service)
+
+
+def _without_conflicting_id(catalog: Catalog, request: RegisterRequest) -> RegisterRequest:
+    """Leave out a node's ID while the catalog has another for it, or has it for another node: it would refuse that."""
+    node = catalog.node(request.node)
+    holders = {NodeName(holder.node) for holder in catalog.nodes_with_id(request.id)} if request.id else set()
+    if holders - {NodeName(request.node)} or (node is not None and node.id not in ("", request.id)):
+        return msgspec.structs.replace(request, id="")
+    return request
+
+
+def _remove_other_checks(catalog: Catalog, request: RegisterRequest) -> Iterator[Change]:
+    """Yield the removals of an instance's checks that its registration lacks."""
+    assert request.service is not None
+    namespace, kept = request.service.namespace, {check.check_id for check in request.checks or ()}
+    for check in catalog.within(namespace).instance_checks(request.node, request.service.id):
+        if check.check_id not in kept:
+            removal = DeregisterRequest(
+                node=request.node, check_id=check.check_id, peer_name=request.peer_name, namespace=namespace
+            )
+            yield CommandType.DEREGISTER, removal
 
 
 def _removal(peer: str, node: str, service: NodeService) -> Change:
@@ -118,7 +156,7 @@ def remove_empty_nodes(catalog: Catalog, peer: str) -> Iterator[Change]:
 def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_namespaces: bool) -> RegisterRequest:
     node, service, name, namespace = row.node, row.service, exported.name, exported.namespace
     is_proxy = service is not None and service.kind == CONNECT_PROXY
-    if node is None or service is None or service.service != name or stored(service.namespace) != namespace:
+    if node is None or service is None or not _is_instance_of(service, exported):
         raise InvalidExport(f"the peer sent data for {name} that belongs to another service")
     if service.kind not in ("", CONNECT_PROXY) or (
         is_proxy and service.proxy.destination_service_name != name.removesuffix(PROXY_SUFFIX)
@@ -128,7 +166,8 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
     tagged = (service.tagged_addresses or {}).values()
     if not all(0 <= port <= MAX_PORT for port in (service.port, *(item.port for item in tagged))):
         raise InvalidExport(f"the peer says that {name} has a port that does not exist")
-    if any(item.startswith("/") for item in (node.address, service.address, *(item.address for item in tagged))):
+    addresses = node.address, service.address, *(node.tagged_addresses or {}).values()
+    if any(item.startswith("/") for item in (*addresses, *(item.address for item in tagged))):
         raise InvalidExport(f"the peer says that {name} is at a socket, which would be one of our own hosts")
     meta = service.connect.peer_meta or PeeringServiceMeta()
     if not all(item.isprintable() and len(item.encode()) <= MAX_SERVER_NAME for item in meta.sni or ()):
@@ -140,15 +179,25 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
     if weights is not None and not (0 <= weights.passing <= MAX_WEIGHT and 0 <= weights.warning <= MAX_WEIGHT):
         raise InvalidExport(f"the peer says that {name} has a weight that is not from 0 to {MAX_WEIGHT}")
     checks = [
-        msgspec.structs.replace(item, node=node.node, namespace=namespace, create_index=0, modify_index=0)
+        msgspec.structs.replace(
+            item,
+            node=node.node,
+            namespace=namespace,
+            status=item.status if item.status in CHECK_STATUSES else CRITICAL,  # Consul also sends "maintenance".
+            create_index=0,
+            modify_index=0,
+        )
         for item in row.checks or ()
     ]
+    address, port = find_wan_address(node, service) if is_proxy else (service.address, service.port)
     connect = service.connect
     if has_namespaces and connect.peer_meta is not None:
         connect = msgspec.structs.replace(connect, peer_meta=msgspec.structs.replace(meta, has_namespaces=True))
     # Socket paths would refer to our own hosts, and virtual addresses are assigned by us.
     service = msgspec.structs.replace(
         service,
+        address=address,
+        port=port,
         connect=connect,
         namespace=namespace,
         socket_path="",
@@ -156,7 +205,15 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
         create_index=0,
         modify_index=0,
     )
-    raw_request = RegisterRequest(node=node.node, address=node.address, service=service, checks=checks)
+    raw_request = RegisterRequest(
+        id=node.id,
+        node=node.node,
+        address=node.address,
+        tagged_addresses=node.tagged_addresses,
+        node_meta=node.meta,
+        service=service,
+        checks=checks,
+    )
     try:
         request = prepare_registration(raw_request, node.datacenter)
     except RpcError as error:
@@ -183,12 +240,7 @@ def _is_changed(catalog: Catalog, request: RegisterRequest) -> bool:
     assert request.service is not None
     tables = catalog.within(request.service.namespace)
     node, instance = catalog.node(request.node), tables.instance(request.node, request.service.id)
-    if (
-        node is None
-        or instance is None
-        or node.address != request.address
-        or catalog.lacks_virtual_ip(instance.service)
-    ):
+    if node is None or instance is None or modifies_node(node, request) or catalog.lacks_virtual_ip(instance.service):
         return True
     old = msgspec.structs.replace(
         instance.service, tagged_addresses=_peer_tagged_addresses(instance.service), create_index=0, modify_index=0

@@ -63,3 +63,11 @@ def test_dns_keeps_the_lan_addresses_of_a_node_that_has_no_others() -> None:
     node = Node(node="n", address="10.0.0.1", datacenter="dc2", tagged_addresses={"lan_ipv6": "fd00::1"})
     (found,) = translate_addresses(IndexedNodes(nodes=[node]), "dc1", for_dns=True).nodes
     assert found.tagged_addresses["lan_ipv6"] == "fd00::1"
+
+
+def test_only_dns_translates_the_nodes_of_peers_whatever_their_datacenter() -> None:
+    for datacenter in ("dc1", "dc2"):
+        node = Node(datacenter=datacenter, peer_name="east", address="10.0.0.1", tagged_addresses={"wan": "192.0.2.1"})
+        assert translate_addresses(IndexedNodes(nodes=[node]), "dc1").nodes == [node]
+        (found,) = translate_addresses(IndexedNodes(nodes=[node]), "dc1", for_dns=True).nodes
+        assert found.tagged_addresses == {TRANSLATED_TAG: "192.0.2.1"}

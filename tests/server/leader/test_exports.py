@@ -356,6 +356,14 @@ async def test_a_service_too_large_for_one_message_does_not_end_the_stream(
     assert told() == {"b"}
 
 
+def test_a_large_service_is_sent_without_the_details_of_its_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_stream, "MAX_RESOURCE", 100)
+    for size, is_kept in ((10, True), (100, False)):
+        sent = msgspec.structs.replace(row(), node=Node(node="n", meta={"key": "x" * size}))
+        (received,) = decode(Instances, peer_stream._encode_instances([sent])).nodes
+        assert (received.node.node, bool(received.node.meta)) == ("n", is_kept)
+
+
 async def test_a_service_too_large_for_the_loop_is_still_exported(monkeypatch: pytest.MonkeyPatch) -> None:
     def too_long(*_: object) -> None:
         raise offload.BudgetExceeded
