@@ -25,6 +25,7 @@ log = logging.getLogger("lictor.leader")
 
 PERIOD = 600.0
 RETRY = 5.0
+PRUNE_PERIOD = 3600.0
 POLL_SETTINGS = PollSettings(wait=60.0, least=1.0, first_pause=1.0, longest_pause=60.0)
 
 
@@ -40,6 +41,24 @@ class FederationStateReplication:
             tasks.create_task(self._report_loop())
             if self._context.primary_datacenter != self._context.datacenter:
                 tasks.create_task(run_replication("federation-state", self.long_poll()))
+            else:
+                tasks.create_task(self._prune_loop())
+
+    async def _prune_loop(self) -> None:
+        while True:
+            await asyncio.sleep(PRUNE_PERIOD)
+            try:
+                await self.prune()
+            except (RpcError, RaftError) as error:
+                log.warning("error pruning stale federation states: error=%s", error)
+
+    async def prune(self) -> None:
+        """Delete the states of the datacenters that have left the WAN pool. Raises RpcError and RaftError."""
+        known = {name.lower() for name in (self._context.datacenter, *self._context.datacenters())}
+        for row in self._context.fsm.store.federation_states.list_all()[0]:
+            if row.datacenter.lower() not in known:
+                log.info("pruning stale federation state: datacenter=%s", row.datacenter)
+                await self._write("delete", row)
 
     async def _report_loop(self) -> None:
         while True:

@@ -36,3 +36,14 @@ async def test_gateways_are_known_in_all_datacenters() -> None:
     index = secondary.raft.index
     await _copy(secondary)
     assert secondary.raft.index == index
+
+
+async def test_the_states_of_datacenters_that_have_left_are_deleted(monkeypatch) -> None:
+    primary = FakeServer()
+    for server in (primary, Secondary(primary)):
+        await _gateway(server, "gw")
+        await FederationStateReplication(server).report(Watch())  # type: ignore[arg-type]
+    for datacenters in (["dc1", "dc2"], ["dc1"]):
+        monkeypatch.setattr(primary, "datacenters", datacenters.copy)
+        await FederationStateReplication(primary).prune()  # type: ignore[arg-type]
+        assert [row.datacenter for row in primary.store.federation_states.list_all()[0]] == datacenters
