@@ -10,7 +10,7 @@ from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
 from mesh.explain.external_hosts import check_egress, check_external_target, resolve_host
-from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, target_for
+from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, target_for, visible_lookup
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.grpc_programs import check_handshake, check_native_server
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
@@ -20,8 +20,10 @@ from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
 from mesh.explain.timeouts import default_timeout, report_inbound_timeout
+from mesh.exports import EXPORTS, consuming_peers, without_namespaces
 from mesh.intentions import PLAIN_CALLERS
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.sameness import expand_exports
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import is_sleeping, is_stand_in
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
@@ -48,6 +50,8 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         return Explanation(str(call.source), str(call.destination), "no", tuple(findings))
     path = check_caller(call, cluster, now, findings) if not call.source_peer else CallPath()
     _check_tls(cluster, findings)
+    if call.source_peer:
+        _check_export(call, cluster, findings)
     if peer := path.peer or call.peer:
         mode = MeshGatewayConfig(mode=path.gateway_mode)
         target = msgspec.structs.replace(target_for(call.destination), peer=peer, mesh_gateway=mode)
@@ -92,6 +96,19 @@ def _check_namespace(service: ServiceRef, peer: str, cluster: Cluster, findings:
     """Check that the namespace of a service exists; no other advice helps until it does."""
     if service.namespace and not peer and cluster.lacks_namespace(service.namespace):
         findings.fault("namespace-unknown", f"The namespace of {service} does not exist", NAMESPACE=service.namespace)
+
+
+def _check_export(call: Call, cluster: Cluster, findings: Findings) -> None:
+    """Check that the called service is exported to the caller's peer, if the token may read the exports."""
+    written = cluster.entry(*EXPORTS)
+    if isinstance(written, Unknown):
+        return
+    exports = expand_exports(
+        written if cluster.has_namespaces else without_namespaces(written), visible_lookup(cluster)
+    )
+    if call.source_peer not in consuming_peers(exports, call.destination):
+        text = f"{call.destination} is not exported to the peer {call.source_peer}"
+        findings.fault("not-exported", text, **call.placeholders(), PEER=call.source_peer)
 
 
 def _list_branches(call: Call, path: CallPath, cluster: Cluster, findings: Findings) -> list[Branch]:

@@ -119,6 +119,7 @@ ADVICE = {
     "no-mesh-gateway": "Start one: lictor connect envoy -gateway=mesh -register.",
     "peer-unreachable": "Check the state of the peering: lictor peering read -name=PEER",
     "peer-unknown": "Connect the clusters: lictor peering generate-token there, then lictor peering establish here.",
+    "not-exported": "Export it: lictor services export -name=DST -consumer-peers=PEER",
     "peer-exports-nothing": "Add the service to the exported-services entry of the peer.",
     "peer-denies": "Allow it in the peer's cluster, with an intention that names the service and its Peer.",
     "peer-without-namespaces": "Enable namespaces in the peer's cluster, or call from the namespace default.",

@@ -933,3 +933,10 @@ def test_the_worst_comes_first_and_every_kind_has_advice() -> None:
     assert found.findings[0].advice
     assert {kind for fault in FAULTS.values() for kind in fault.kinds.split()} <= ADVICE.keys()
     assert len(FAULTS) >= 60
+
+
+def test_a_peer_calls_only_what_is_exported_to_it() -> None:
+    world = World()
+    world.write(Kind="exported-services", Name="default", Services=[{"Name": "db", "Consumers": [{"Peer": "east"}]}])
+    for peer, expected in (("east", set()), ("west", {"not-exported"})):
+        assert problems(explain(Call(ServiceRef("client"), ServiceRef("db"), source_peer=peer), world, NOW)) == expected
