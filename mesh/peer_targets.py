@@ -1,7 +1,7 @@
 """Which instances get a peer's calls to an exported service. Pure.
 
-Mesh gateways pass those calls on unread, so only resolvers apply. The gateway, the servers that describe the service to
-the peer, and the sidecar that trusts the peer must agree on the result.
+Mesh gateways pass those calls on unread, so resolvers and splitters apply to each connection, and routers not at all.
+The gateway, the servers that describe the service to the peer, and the sidecar that trusts the peer must agree.
 """
 
 from typing import Any, NamedTuple
@@ -14,44 +14,85 @@ from model.errors import RpcError
 from model.kinds import EntryKind
 from model.namespaces import Stored
 from model.structs.catalog import ServiceRef
-from model.structs.config_entries import ExportedServicesConfigEntry
+from model.structs.config_entries import ExportedServicesConfigEntry, ProxyConfigEntry
 from model.structs.routing import ServiceResolverSubset
 
-_ALL_INSTANCES = (ServiceResolverSubset(),)
+_ALL_HTTP = ProxyConfigEntry(name="global", config={"protocol": "http"})
+
+
+class PeerShare(NamedTuple):
+    """A percentage of a peer's connections, and its subsets in the order of failover."""
+
+    weight: float = 100.0
+    subsets: tuple[ServiceResolverSubset, ...] = (ServiceResolverSubset(),)
 
 
 class PeerTarget(NamedTuple):
-    """A service of this datacenter, and its subsets in the order of failover; none if its resolvers are invalid."""
+    """A service of this datacenter, and its shares, the largest first; none if its entries are invalid."""
 
     service: ServiceRef
-    subsets: tuple[ServiceResolverSubset, ...] = _ALL_INSTANCES
+    shares: tuple[PeerShare, ...] = (PeerShare(),)
+
+    @property
+    def subsets(self) -> list[ServiceResolverSubset]:
+        """Those of all shares."""
+        return [subset for share in self.shares for subset in share.subsets]
 
 
 def find_peer_target(exported: ServiceRef, lookup: Lookup, datacenter: str) -> PeerTarget:
-    """Return where redirects, the default subset and the failover between subsets lead.
+    """Return where the splitter, redirects, the default subset and the failover between subsets lead.
 
     A peer's calls never leave this datacenter: if the resolver only leads elsewhere, the service itself gets them.
+    They all go to one service, so of a splitter with several, only the shares of the exported one count.
     """
+    resolved = find_resolved_target(exported, lookup, datacenter)
+    if lookup(EntryKind.SERVICE_SPLITTER, exported.name, exported.namespace) is None:
+        return resolved
+    try:
+        shares = _find_shares(exported, _restrict(lookup, EntryKind.SERVICE_SPLITTER), datacenter)
+    except RpcError:
+        return PeerTarget(exported, ())
+    service = next(iter(shares)) if len(shares) == 1 else resolved.service
+    return PeerTarget(service, tuple(shares[service])) if service in shares else resolved
+
+
+def find_resolved_target(exported: ServiceRef, lookup: Lookup, datacenter: str) -> PeerTarget:
+    """Do the same as `find_peer_target`, as if there were no splitters."""
     if lookup(EntryKind.SERVICE_RESOLVER, exported.name, exported.namespace) is None:
         return PeerTarget(exported)
     try:
-        chain = compile_chain(exported, _only_resolvers(lookup), datacenter)
+        shares = _find_shares(exported, _restrict(lookup), datacenter)
     except RpcError:
         return PeerTarget(exported, ())
-    resolver = (chain.nodes or {})[chain.start_node].resolver
-    assert resolver is not None
-    fallbacks = (resolver.failover and resolver.failover.targets) or []
-    targets = [(chain.targets or {})[key] for key in (resolver.target, *fallbacks)]
-    local = [target for target in targets if not target.peer and target.datacenter == datacenter]
-    if not local:
-        return PeerTarget(exported)
-    service = local[0].service_ref
-    return PeerTarget(service, tuple(target.subset for target in local if target.service_ref == service))
+    return next((PeerTarget(service, tuple(found)) for service, found in shares.items()), PeerTarget(exported))
 
 
-def _only_resolvers(lookup: Lookup) -> Lookup:
+def _find_shares(exported: ServiceRef, lookup: Lookup, datacenter: str) -> dict[ServiceRef, list[PeerShare]]:
+    """Return the shares of a chain that stay in this datacenter, by their services. Raises RpcError."""
+    chain = compile_chain(exported, lookup, datacenter)
+    nodes = chain.nodes or {}
+    splits = [(split.weight, split.next_node) for split in nodes[chain.start_node].splits or ()]
+    shares: dict[ServiceRef, list[PeerShare]] = {}
+    for weight, key in sorted(splits, reverse=True) or [(100.0, chain.start_node)]:
+        resolver = nodes[key].resolver
+        assert resolver is not None
+        fallbacks = (resolver.failover and resolver.failover.targets) or []
+        targets = [(chain.targets or {})[key] for key in (resolver.target, *fallbacks)]
+        local = [target for target in targets if not target.peer and target.datacenter == datacenter]
+        if local and weight:
+            service = local[0].service_ref
+            subsets = tuple(target.subset for target in local if target.service_ref == service)
+            shares.setdefault(service, []).append(PeerShare(weight, subsets))
+    return shares
+
+
+def _restrict(lookup: Lookup, *kinds: str) -> Lookup:
+    """Return a lookup of resolvers and of `kinds`. Stored splitters have a valid protocol, so it has HTTP for all."""
+
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        return lookup(kind, name, namespace) if kind in (EntryKind.SERVICE_RESOLVER, EntryKind.SAMENESS_GROUP) else None
+        if kind in (EntryKind.SERVICE_RESOLVER, EntryKind.SAMENESS_GROUP, *kinds):
+            return lookup(kind, name, namespace)
+        return _ALL_HTTP if kind == EntryKind.PROXY_DEFAULTS else None
 
     return WithoutNamespaces(find) if isinstance(lookup, WithoutNamespaces) else find
 

@@ -1,6 +1,6 @@
 """The snapshots of mesh gateways, which lead to other datacenters, and terminating ones, which lead out of the mesh."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,7 +12,7 @@ from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
-from mesh.peer_targets import calling_peers, find_peer_target, find_server_name
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
@@ -21,6 +21,7 @@ from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.dependencies import (
     Datacenters,
     Defaults,
+    Dependency,
     Endpoints,
     Entries,
     Entry,
@@ -35,8 +36,8 @@ from mesh.snapshot.dependencies import (
     ServersByName,
     Services,
 )
-from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import exposes_servers, is_address
+from mesh.snapshot.draft import Draft, Unavailable
+from mesh.snapshot.endpoints import MAX_WEIGHT, exposes_servers, is_address
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -45,22 +46,59 @@ from mesh.snapshot.parts import (
     HttpProxy,
     KeyPair,
     Listener,
+    OutlierDetection,
     RouteTable,
     ServerTls,
     TcpProxy,
     port_protocol,
 )
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
-from mesh.snapshot.traffic import alpn_protocols, hash_policies, reachable_instances, subset_balancing, timeout_seconds
+from mesh.snapshot.traffic import (
+    alpn_protocols,
+    compose_balancing,
+    hash_policies,
+    reachable_instances,
+    subset_balancing,
+    timeout_seconds,
+)
 from model.go.durations import SECOND
 from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import Stored
+from model.structs.base import Query
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
-from model.structs.config_entries import ClientAddressConfig, DestinationConfig
+from model.structs.catalog_rpc import DCSpecificRequest, IndexedExportedServiceList
+from model.structs.config_entries import (
+    ClientAddressConfig,
+    DestinationConfig,
+    ExportedService,
+    ExportedServicesConfigEntry,
+    ServiceConsumer,
+)
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _NOT_IN_MESH = frozenset((ServiceRef("consul"),))
+_OUTLIERS = OutlierDetection(max_ejection_percent=50)
+"""A mesh gateway skips endpoints to which it cannot connect. By default Envoy would skip none in a small cluster."""
+
+
+class ReadableExports(Dependency[ExportedServicesConfigEntry], frozen=True):
+    """The exports of the services that a token may read, for a mesh gateway that may not read their entry."""
+
+    method = "Internal.ExportedPeeredServices"
+    is_optional = True
+    datacenter: str
+
+    def request(self) -> Query:
+        return DCSpecificRequest(datacenter=self.datacenter)
+
+    def extract(self, reply: IndexedExportedServiceList) -> ExportedServicesConfigEntry:
+        lines = [
+            ExportedService(name=service.name, namespace=service.namespace, consumers=[ServiceConsumer(peer=peer)])
+            for peer, services in sorted((reply.services or {}).items())
+            for service in services or ()
+        ]
+        return ExportedServicesConfigEntry(services=lines)
 
 
 def bind_addresses(draft: Draft) -> Iterator[tuple[str, str, int]]:
@@ -137,14 +175,14 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
     chains = _add_servers(draft, timeout) if exposes_servers(draft.service) else []
     for datacenter, gateways in _remote_gateways(draft):
         cluster = naming.datacenter_sni(datacenter, trust_domain)
-        draft.add_cluster(Cluster(cluster, connect_timeout=timeout, keepalive=_keepalive(draft.settings)), gateways)
+        draft.add_cluster(_remote_cluster(draft, cluster, timeout), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
     _add_local_clusters(draft, trust_domain, timeout)
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
         ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
         for name, addresses in (ours, *(draft.require(PeersServers(datacenter_name)) or ())):
-            draft.add_cluster(Cluster(name, connect_timeout=timeout), addresses)
+            draft.add_cluster(_remote_cluster(draft, name, timeout), addresses)
     chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS))
     _add_listeners(draft, Listener("", "", 0, "", tuple(chains)))
 
@@ -152,25 +190,26 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
 def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
     """Add clusters for the services of this datacenter, under each name that callers request."""
     datacenter, namespaces = draft.datacenter, draft.every_namespace
-    entries = draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter, namespace=namespaces))
-    resolvers = {
-        ServiceRef(entry.name, entry.namespace): entry
-        for entry in entries or ()
-        if isinstance(entry, ServiceResolverConfigEntry)
-    }
+    resolvers = _list_entries(draft, EntryKind.SERVICE_RESOLVER)
     services = draft.require(Services(datacenter, namespace=namespaces)) or ()
     for reference in services:
         if reference in _NOT_IN_MESH:
             continue
-        resolver = resolvers.get(reference)
+        resolver = (resolvers or {}).get(reference)
         for subset, definition in _subsets(resolver):
             endpoints = _subset_endpoints(draft, reference, definition)
             if endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
             name = naming.service_sni(reference, datacenter, trust_domain, subset)
             draft.add_cluster(_local_cluster(name, reference, resolver, timeout), endpoints)
-    if entries is not None:  # Without the resolvers, a peer's calls might reach the wrong instances.
+    if resolvers is not None:  # Without them, a peer's calls might reach the wrong instances.
         _add_exported_clusters(draft, services, resolvers, trust_domain, timeout)
+
+
+def _list_entries(draft: Draft, kind: str) -> dict[ServiceRef, Any] | None:
+    """Return the entries of a kind in all namespaces, by their services; None while they are unknown."""
+    entries = draft.require(Entries(kind, draft.datacenter, namespace=draft.every_namespace))
+    return None if entries is None else {ServiceRef(entry.name, entry.namespace): entry for entry in entries}
 
 
 def _add_exported_clusters(
@@ -180,34 +219,64 @@ def _add_exported_clusters(
     trust_domain: str,
     timeout: float,
 ) -> None:
-    """Add clusters for the calls of peers. An exported name may have only a resolver, and no instances."""
+    """Add clusters for the calls of peers. An exported name may have only a resolver or splitter, and no instances."""
     datacenter = draft.datacenter
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
         if kind == EntryKind.SERVICE_RESOLVER:
             return resolvers.get(ServiceRef(name, namespace))
+        if kind == EntryKind.SERVICE_SPLITTER:
+            return (splitters or {}).get(ServiceRef(name, namespace))
         return draft.require(Entry(kind, name, datacenter))
 
     lookup: Lookup = find
     exports = expand_exports(lookup(*EXPORTS), lookup)
+    if isinstance(draft.results.get(Entry(*EXPORTS, datacenter)), Unavailable):
+        exports = draft.require(ReadableExports(datacenter, namespace=draft.every_namespace))
     if exports is None:
+        return
+    splitters, routers = (_list_entries(draft, kind) for kind in (EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_ROUTER))
+    if splitters is None:
         return
     if not draft.has_namespaces:
         exports, lookup = without_namespaces(exports), WithoutNamespaces(find)
-    for exported in dict.fromkeys((*services, *resolvers)):
+    for exported in dict.fromkeys((*services, *resolvers, *splitters)):
         target = find_peer_target(exported, lookup, datacenter)
         peers = sorted(calling_peers(exports, exported, target))
         if not peers:
             continue
-        candidates = [_subset_endpoints(draft, target.service, subset) for subset in target.subsets]
-        endpoints = next((candidate for candidate in candidates if candidate != ()), ())
+        if exported in (routers or ()):
+            draft.add_problem(f"service {exported}: its service-router does not apply to the calls of peers")
+        endpoints = _target_endpoints(draft, target)
         if endpoints == ():
             continue
         for peer in peers:
             advertised = find_server_name(exported, target, lookup, datacenter, peer, trust_domain)
             for name in dict.fromkeys((naming.peered_sni(exported, peer, trust_domain), advertised)):
                 cluster = _local_cluster(name, target.service, resolvers.get(target.service), timeout)
+                if len(target.shares) > 1:  # The policy `random` ignores weights.
+                    cluster = msgspec.structs.replace(cluster, balancing=compose_balancing(None))
                 draft.add_cluster(cluster, endpoints)
+
+
+def _target_endpoints(draft: Draft, target: PeerTarget) -> tuple[Endpoint, ...] | None:
+    """Return the endpoints for a peer's connections, weighted by the shares that have any; None if they are unknown."""
+    shares = []
+    for share in target.shares:
+        candidates = [_subset_endpoints(draft, target.service, subset) for subset in share.subsets]
+        shares.append((share.weight, next((candidate for candidate in candidates if candidate != ()), ())))
+    if len(shares) == 1:
+        return shares[0][1]
+    weights: dict[Endpoint, float] = {}
+    for weight, endpoints in shares:
+        if endpoints is None:
+            return None
+        total = sum(endpoint.weight for endpoint in endpoints)
+        for endpoint in endpoints:
+            weights[endpoint] = weights.get(endpoint, 0) + weight / 100 * endpoint.weight / total
+    return tuple(
+        msgspec.structs.replace(endpoint, weight=max(1, round(part * MAX_WEIGHT))) for endpoint, part in weights.items()
+    )
 
 
 def _subset_endpoints(draft: Draft, service: ServiceRef, subset: ServiceResolverSubset) -> tuple[Endpoint, ...] | None:
@@ -225,7 +294,28 @@ def _local_cluster(
     name: str, service: ServiceRef, resolver: ServiceResolverConfigEntry | None, timeout: float
 ) -> Cluster:
     own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
-    return Cluster(name, service.name, connect_timeout=own_timeout or timeout, namespace=service.namespace)
+    balancer = resolver.load_balancer if resolver is not None else None
+    is_hashing = balancer is not None and balancer.policy in ("ring_hash", "maglev")  # That needs to read requests.
+    return Cluster(
+        name,
+        service.name,
+        connect_timeout=own_timeout or timeout,
+        outliers=_OUTLIERS,
+        balancing=compose_balancing(None if is_hashing else balancer),
+        namespace=service.namespace,
+    )
+
+
+def _remote_cluster(draft: Draft, name: str, timeout: float, service: ServiceRef = ServiceRef("")) -> Cluster:
+    """Return a cluster of gateways or servers; `service` is that of a peer, if it leads to one."""
+    return Cluster(
+        name,
+        service.name,
+        connect_timeout=timeout,
+        outliers=_OUTLIERS,
+        keepalive=_keepalive(draft.settings),
+        namespace=service.namespace,
+    )
 
 
 def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] | None]]:
@@ -263,8 +353,8 @@ def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
     chains = []
     for remote in draft.require(FederatedGateways(local_datacenter)) or ():
         if remote.datacenter != local_datacenter:
-            name, keepalive = naming.servers_name(remote.datacenter, domain), _keepalive(draft.settings)
-            draft.add_cluster(Cluster(name, connect_timeout=timeout, keepalive=keepalive), remote.to_servers)
+            name = naming.servers_name(remote.datacenter, domain)
+            draft.add_cluster(_remote_cluster(draft, name, timeout), remote.to_servers)
             chains.append(_datacenter_chain(remote.datacenter, name))
     return chains
 
@@ -279,14 +369,7 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
         instances = draft.instances(Endpoints(service.name, datacenter, peer=peer, namespace=service.namespace))
         if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
-            cluster = Cluster(
-                instances.server_name,
-                service.name,
-                connect_timeout=timeout,
-                keepalive=_keepalive(draft.settings),
-                namespace=service.namespace,
-            )
-            draft.add_cluster(cluster, instances.endpoints)
+            draft.add_cluster(_remote_cluster(draft, instances.server_name, timeout, service), instances.endpoints)
 
 
 def _subsets(resolver: ServiceResolverConfigEntry | None) -> Iterable[tuple[str, ServiceResolverSubset]]:
@@ -352,6 +435,18 @@ def _list_egresses(
             yield _Egress(name, definition, at_port, port=port)
 
 
+def _find_peered_name(draft: Draft, service: ServiceRef, egresses: Sequence[_Egress]) -> str:
+    """Return the name of the egresses that get the calls of peers; "" if those go to another service."""
+
+    def find(kind: str, name: str, namespace: Stored = "") -> Any:
+        return draft.require(Entry(kind, name, draft.datacenter, namespace=namespace))
+
+    target = find_peer_target(service, find if draft.has_namespaces else WithoutNamespaces(find), draft.datacenter)
+    subsets = target.subsets if target.service == service else []
+    candidates = [item for subset in subsets for item in egresses if item.subset == subset]
+    return next((item.name for item in candidates if item.endpoints != ()), "")
+
+
 def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> Iterator[FilterChain]:
     """Yield the filter chains for one service, one for each server name that callers request."""
     service, namespace, datacenter = link.service.name, link.service.namespace, draft.datacenter
@@ -377,7 +472,11 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     request_timeout = resolver.request_timeout if resolver is not None else 0
     connect_timeout = own_timeout or draft.settings.milliseconds("connect_timeout_ms") or 5.0
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
-    for egress in _list_egresses(draft, link.service, trust_domain, outside, resolver):
+    egresses = list(_list_egresses(draft, link.service, trust_domain, outside, resolver))
+    is_exported = bool(authorization_rules.peers) and outside is None
+    peered_name = _find_peered_name(draft, link.service, egresses) if is_exported else ""
+    for egress in egresses:
+        peers = tuple(peer for peer, _ in authorization_rules.peers) if egress.name == peered_name else ()
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
         protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.protocol)
@@ -417,10 +516,12 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 True,
                 max_headers_kb=max_headers_kb(settings),
                 service=label,
+                trust_domains=authorization_rules.trust_domains if peers else (),
             )
         stat_prefix = naming.upstream_stats(link.service, datacenter)
         server_tls = ServerTls(
-            certificate=label, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)
+            peers=peers, certificate=label, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)
         )
         alpn_names = (port_protocol(egress.port),) if egress.port else ()
-        yield FilterChain(handler, stat_prefix, server_tls, server_names=(egress.name,), protocols=alpn_names)
+        server_names = egress.name, *(naming.peered_sni(link.service, peer, trust_domain) for peer in peers)
+        yield FilterChain(handler, stat_prefix, server_tls, server_names=server_names, protocols=alpn_names)

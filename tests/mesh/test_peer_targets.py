@@ -6,7 +6,13 @@ from mesh.exports import consuming_peers
 from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
-from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverFailover, ServiceResolverRedirect
+from model.structs.routing import (
+    ServiceResolverConfigEntry,
+    ServiceResolverFailover,
+    ServiceResolverRedirect,
+    ServiceSplit,
+    ServiceSplitterConfigEntry,
+)
 
 WEB = ServiceRef("web")
 
@@ -41,3 +47,14 @@ def test_a_redirect_exports_neither_another_namespace_nor_the_servers():
 def test_calls_neither_leave_the_cluster_nor_fail_over_to_another_service(settings):
     entries = {("service-resolver", "web", ""): ServiceResolverConfigEntry(name="web", **settings)}
     assert find_peer_target(WEB, lambda *key: entries.get(key), "dc1") == PeerTarget(WEB)
+
+
+@pytest.mark.parametrize(
+    ("weights", "service", "shares"),
+    [({"web": 10, "db": 90}, "web", [10]), ({"web": 0, "db": 100}, "db", [100]), ({"a": 50, "b": 50}, "web", [100])],
+)
+def test_a_splitter_leads_to_another_service_only_if_that_gets_all_calls(weights, service, shares):
+    splits = [ServiceSplit(service=name, weight=weight) for name, weight in weights.items()]
+    entries = {("service-splitter", "web", ""): ServiceSplitterConfigEntry(name="web", splits=splits)}
+    target = find_peer_target(WEB, lambda *key: entries.get(key), "dc1")
+    assert (target.service.name, [share.weight for share in target.shares]) == (service, shares)

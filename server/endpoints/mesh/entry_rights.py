@@ -11,7 +11,7 @@ import msgspec
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
 from mesh.exports import consuming_peers
 from mesh.lookup import WithoutNamespaces
-from mesh.peer_targets import find_peer_target
+from mesh.peer_targets import find_peer_target, find_resolved_target
 from mesh.policies.index import admits_plain_callers
 from mesh.policies.permissive import require_permissive
 from model.acl.authorizer import Access
@@ -31,7 +31,7 @@ from model.structs.api_gateway import (
 from model.structs.catalog import ServiceRef
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
-from model.structs.routing import ServiceResolverConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry, WorkloadSelector
 from server.endpoints.mesh.code_rights import authorize_entry_code
 from server.endpoints.peering.exports import effective_exports
@@ -53,6 +53,8 @@ _MESH_ENTRIES = (
     InlineCertificateConfigEntry,
     FileSystemCertificateConfigEntry,
 )
+_Diverting = ServiceResolverConfigEntry | ServiceSplitterConfigEntry
+"""The entries that can send a peer's calls to another service."""
 _PUBLIC_KINDS = frozenset((EntryKind.PROXY_DEFAULTS, EntryKind.MESH))
 _INTENTION_KINDS = (EntryKind.SERVICE_INTENTIONS, EntryKind.WORKLOAD_POLICY)
 _MESH_READ_KINDS = frozenset(
@@ -156,40 +158,43 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
             holders = store.config_entries.intentions_with_id(identifier)
             if holders and entry_key(entry) not in map(entry_key, holders):  # Writes by this ID would be diverted.
                 require_write(authz, holders[0])
-    if isinstance(entry, ServiceResolverConfigEntry):
+    if isinstance(entry, _Diverting):
         _require_export(store, authz, entry)
     return authorize_entry_code(store, own, entry)
 
 
-def _require_export(store: Store, authz: Authorizer, resolver: ServiceResolverConfigEntry) -> None:
-    """Raise RpcError if a new redirect would let peers call a service that the token may neither write nor export."""
-    redirect, old = resolver.redirect, store.config_entries.rows.get(entry_key(resolver))
-    if redirect is None or redirect.peer or (old and old.redirect == redirect) or authz.allowed("mesh", "write"):
+def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> None:
+    """Raise RpcError if an entry would let peers call a service that the token may neither write nor export."""
+    old = store.config_entries.rows.get(entry_key(written))
+    if isinstance(written, ServiceResolverConfigEntry):
+        redirect = written.redirect
+        if redirect is None or redirect.peer or (old and old.redirect == redirect):
+            return
+    elif old and old.splits == written.splits:
         return
-    source = ServiceRef(resolver.name, resolver.namespace)
+    if authz.allowed("mesh", "write"):
+        return
+    source = ServiceRef(written.name, written.namespace)
     stored_entries = store.config_entries.lookup()
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        entry = (
-            resolver
-            if EntryKey(kind, name, namespace) == entry_key(resolver)
-            else stored_entries(kind, name, namespace)
-        )
+        is_written = EntryKey(kind, name, namespace) == entry_key(written)
+        entry = written if is_written else stored_entries(kind, name, namespace)
         if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:  # It may name this datacenter.
             return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
         return entry
 
-    target = find_peer_target(source, find if store.namespaces.enabled else WithoutNamespaces(find), "").service
+    # A splitter must not hide a redirect, which applies once the splitter is deleted.
+    find_target = find_resolved_target if isinstance(written, ServiceResolverConfigEntry) else find_peer_target
+    target = find_target(source, find if store.namespaces.enabled else WithoutNamespaces(find), "").service
     if authz.within(target.namespace).allowed("service", "write", target.name):
         return
     exports, _ = effective_exports(store, None)
-    aliases = [
-        entry for entry in store.config_entries.leading_to(source) if isinstance(entry, ServiceResolverConfigEntry)
-    ]
-    names = (ServiceRef(entry.name, entry.namespace) for entry in (resolver, *aliases))
+    aliases = [entry for entry in store.config_entries.leading_to(source) if isinstance(entry, _Diverting)]
+    names = (ServiceRef(entry.name, entry.namespace) for entry in (written, *aliases))
     if {peer for name in names for peer in consuming_peers(exports, name)} - consuming_peers(exports, target):
         raise PermissionDenied(
-            f'peers can call "{source}", so a redirect would export "{target}": '
+            f'peers can call "{source}", so this entry would export "{target}": '
             "that needs 'service:write' on it, or 'mesh:write'"
         )
 

@@ -25,7 +25,7 @@ from model.structs.peering import (
     ResolvedExportedService,
     ServiceConsumers,
 )
-from model.structs.routing import ServiceResolverConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
@@ -83,16 +83,17 @@ def list_exports(
 
 
 def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watch | None) -> tuple[set[str], int]:
-    """Return the peers that may call a service, by its name or by one that redirects to it, and the index."""
+    """Return the peers that may call a service, by its name or by one that leads to it, and the index."""
     entries, namespace = store.config_entries, service.namespace
     exports, index = effective_exports(store, watch, namespace)
     if exports is None:
         return set(), index
     if watch is not None:
-        watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(EntryKind.SERVICE_RESOLVER)))
+        for kind in (EntryKind.SERVICE_RESOLVER, EntryKind.SERVICE_SPLITTER):
+            watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind)))
     peers, visited = consuming_peers(exports, service), {namespace}
     for entry in entries.leading_to(service):
-        if isinstance(entry, ServiceResolverConfigEntry) and entry.namespace == namespace:
+        if isinstance(entry, ServiceResolverConfigEntry | ServiceSplitterConfigEntry) and entry.namespace == namespace:
             alias = ServiceRef(entry.name, namespace)
             target = find_peer_target(alias, entries.lookup(watch, visited), datacenter)
             if target.service == service:

@@ -268,3 +268,50 @@ async def test_a_port_that_some_instance_lacks_is_not_exported() -> None:
     assert told() == []
     await there.register("old", "10.0.0.2", "critical", **proxy, Proxy={"DestinationServiceName": "web"})
     assert told() == ["http", "metrics"]
+
+
+async def test_a_gateway_weights_endpoints_by_the_splitter_and_reports_a_router() -> None:
+    world = World()
+    await world.write(Kind="service-defaults", Name="web", Protocol="http")
+    for address in ("10.0.0.1", "10.0.0.2", "10.0.0.3"):
+        proxy = {"DestinationServiceName": "web"}
+        await world.register(address, address, Service="web-proxy", Kind="connect-proxy", Port=1, Proxy=proxy)
+    gateway = await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443)
+    await _export(world)
+    subsets = {"new": {"Filter": 'Node.Address == "10.0.0.1"'}, "old": {"Filter": 'Node.Address != "10.0.0.1"'}}
+    await world.write(Kind="service-resolver", Name="web", Subsets=subsets, LoadBalancer={"Policy": "random"})
+    splits = [{"ServiceSubset": "new", "Weight": 10}, {"ServiceSubset": "old", "Weight": 90}]
+    await world.write(Kind="service-splitter", Name="web", Splits=splits)
+    await world.write(Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/admin"}}}])
+    snapshot = await world.compose(gateway)
+    total = sum(endpoint.weight for endpoint in snapshot.endpoints[SNI])
+    shares = {endpoint.address: round(100 * endpoint.weight / total) for endpoint in snapshot.endpoints[SNI]}
+    assert shares == {"10.0.0.1": 10, "10.0.0.2": 45, "10.0.0.3": 45}
+    assert snapshot.find_cluster(SNI).balancing.policy == ""
+    assert snapshot.problems == ("service web: its service-router does not apply to the calls of peers",)
+
+
+@pytest.mark.parametrize(("policy", "applied"), [("least_request", "least_request"), ("maglev", "")])
+async def test_a_gateway_balances_by_the_resolver_and_skips_failing_endpoints(policy, applied) -> None:
+    world = World()
+    await world.sidecar("web")
+    gateway = await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443)
+    await world.write(Kind="service-resolver", Name="web", LoadBalancer={"Policy": policy})
+    found = (await world.compose(gateway)).find_cluster(f"web.default.dc1.internal.{TRUST}")
+    assert found.balancing.policy == applied
+    assert cluster_message(found).outlier_detection.max_ejection_percent.value == 50
+
+
+async def test_a_terminating_gateway_trusts_a_peer_only_for_exported_services() -> None:
+    world = World()
+    for name in ("web", "db"):
+        await world.register(name, "10.0.0.1", Service=name, Port=80)
+    gateway = await world.register("exit", "10.0.0.9", Service="exit", Kind="terminating-gateway", Port=8443)
+    await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}, {"Name": "db"}])
+    await _with_peer(world)
+    await _export(world)
+    (found,) = (await world.compose(gateway)).listeners
+    assert {chain.server_names[-1]: chain.tls.peers for chain in found.chains} == {
+        SNI: ("east",),
+        f"db.default.dc1.internal.{TRUST}": (),
+    }

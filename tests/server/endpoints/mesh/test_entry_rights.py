@@ -2,8 +2,9 @@
 
 import pytest
 
+from model.parsers.config_entry_input import parse_entry
 from server.endpoints.mesh.entry_rights import can_read
-from tests.server.endpoints.acl_server import acl_server
+from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
 
 
 @pytest.mark.parametrize(
@@ -32,3 +33,26 @@ async def test_rules_determine_which_kinds_are_readable(rules: str, seen: tuple[
         *("service-defaults", "service-intentions"),
     )
     assert tuple(kind for kind in kinds if can_read(authorizer, kind, "web")) == seen
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"Kind": "service-resolver", "Redirect": {"Service": "db"}},
+        {"Kind": "service-splitter", "Splits": [{"Service": "db", "Weight": 100}]},
+    ],
+)
+async def test_leading_peers_to_another_service_needs_permission_for_it(entry: dict) -> None:
+    server = await acl_server()
+    await server.policy("web", 'service "web" { policy = "write" } service "db" { policy = "read" }')
+    await server.policy("db", 'service "db" { policy = "write" }')
+
+    async def write(token: str, **fields: object) -> None:
+        await server.call("ConfigEntry.Apply", op="upsert", entry=parse_entry(fields), token=token)
+
+    await write(ROOT, Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    await write(
+        ROOT, Kind="exported-services", Name="default", Services=[{"Name": "web", "Consumers": [{"Peer": "a"}]}]
+    )
+    assert 'would export "db"' in await refusal(write((await server.token("web")).secret_id, Name="web", **entry))
+    await write((await server.token("web", "db")).secret_id, Name="web", **entry)
