@@ -4,15 +4,17 @@ Checks are reduced to one with the worst status. A service in the mesh is reache
 peer treats as the service's proxies.
 """
 
+import hashlib
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from mesh import naming
+from mesh.chains import L7_PROTOCOLS
 from mesh.exports import allowed_callers
 from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity
-from mesh.peer_targets import calling_peers, find_peer_target, find_server_name
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
@@ -96,7 +98,7 @@ def _exported_proxies(
         sni=[find_server_name(exported, target, lookup, datacenter, peer, trust_domain)],
         spiffe_id=[
             naming.service_uri(service, datacenter, trust_domain),
-            GatewayIdentity(trust_domain, datacenter).uri,
+            *_gateway_identities(GatewayIdentity(trust_domain, datacenter), target, settings.protocol),
         ],
     )
     statuses = [status for subset in target.subsets for status in _statuses_in(subset, proxies)]
@@ -109,6 +111,17 @@ def _exported_proxies(
         _gateway_as_proxy(row, exported, meta, max(best, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
         for row in catalog.with_checks(gateways)
     ]
+
+
+def _gateway_identities(gateway: GatewayIdentity, target: PeerTarget, protocol: str) -> list[str]:
+    """Return the gateways' identity, and for HTTP one that no certificate has, which changes with the subsets.
+
+    Callers replace their pooled connections when the identities change. Consul's would otherwise stay at an old subset.
+    """
+    if protocol not in L7_PROTOCOLS or target == PeerTarget(target.service):
+        return [gateway.uri]
+    digest = hashlib.sha256(msgspec.json.encode(target.shares)).hexdigest()[:12]
+    return [gateway.uri, f"{gateway.uri}/subsets/{digest}"]
 
 
 def _statuses_in(subset: ServiceResolverSubset, proxies: Sequence[CheckServiceNode]) -> set[str]:

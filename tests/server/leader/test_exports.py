@@ -389,3 +389,15 @@ async def test_a_service_too_large_for_the_loop_is_still_exported(monkeypatch: p
     await server.call("Catalog.Register", node="n", address="10.0.0.8")
     await told("10.0.0.8")
     running.cancel()
+
+
+async def test_the_identities_of_an_http_service_change_with_its_subset() -> None:
+    server = await exporter()
+    await put(server, Kind="service-defaults", Name="web", Protocol="http")
+    subsets = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
+    identities = []
+    for name in ("v1", "v2", "v1"):
+        await put(server, Kind="service-resolver", Name="web", Subsets=subsets, DefaultSubset=name)
+        (gateway,) = exported(server)["web" + PROXY_SUFFIX]
+        identities.append(gateway.service.connect.peer_meta.spiffe_id)
+    assert identities[0] == identities[2] != identities[1]

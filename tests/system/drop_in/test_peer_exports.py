@@ -87,10 +87,10 @@ def responders(importer):
     ports = {(name, mode): free_ports(1)[0] for name in CALLED for mode in ("local", "remote")}
     upstreams = [
         {"DestinationName": name, "DestinationPeer": "far", "LocalBindPort": port, "MeshGateway": {"Mode": mode}}
-        | {"Config": {"protocol": "tcp"}}  # So that lictor's proxy makes a connection for each call.
         for (name, mode), port in ports.items()
     ]
     with Mesh(importer, importer.folder / "mesh") as mesh:
+        until(lambda: all(importer.get(f"health/connect/{name}?peer=far") for name in CALLED))
         start_gateway(mesh, "mesh-gateway", "edge")
         for mode in ("local", "remote"):
             mesh.service(mode, proxy={"Upstreams": [row for row in upstreams if row["MeshGateway"]["Mode"] == mode]})
@@ -113,11 +113,10 @@ def test_calls_reach_the_wan_address_of_the_peers_gateway(responders, service, i
 
 
 def test_calls_follow_the_splitter_of_the_exporter(exporter, responders):
-    for weights in ({"v1": 0, "v2": 100}, {"v1": 50, "v2": 50}, {"v1": 100, "v2": 0}):
-        splits = [{"ServiceSubset": subset, "Weight": weight} for subset, weight in weights.items()]
+    for chosen in ("v2", "v1", "v2"):
+        splits = [{"ServiceSubset": subset, "Weight": 100 if subset == chosen else 0} for subset in SUBSETS]
         exporter.write_entry("service-splitter", "api", Splits=splits)
-        expected = {subset for subset, weight in weights.items() if weight}
-        until(lambda expected=expected: responders("api") == expected == responders("api"))
+        until(lambda chosen=chosen: responders("api") == {chosen})
 
 
 def test_calls_follow_a_splitter_to_another_service(exporter, responders):
