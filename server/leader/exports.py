@@ -1,16 +1,20 @@
-"""What a peer receives about an exported service: its location and health, and nothing else.
+"""What a peer receives about an exported service: its instances, their nodes, and their health.
 
-Nodes have only a name and an address, and checks are reduced to one with the worst status. A service in the mesh is
-reached through our mesh gateways, which the peer treats as the service's proxies.
+Checks are reduced to one with the worst status. A service in the mesh is reached through our mesh gateways, which the
+peer treats as the service's proxies.
 """
 
+import hashlib
 from collections.abc import Iterable, Sequence
 
+import msgspec
+
 from mesh import naming
+from mesh.chains import L7_PROTOCOLS
 from mesh.exports import allowed_callers
 from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity
-from mesh.peer_targets import calling_peers, find_peer_target, find_server_name
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
@@ -21,6 +25,7 @@ from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, Servic
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import (
+    VIRTUAL_TAG,
     CheckServiceNode,
     ConnectProxyConfig,
     HealthCheck,
@@ -34,8 +39,10 @@ from model.structs.catalog import (
     ServiceRef,
 )
 from model.structs.routing import ServiceResolverSubset
+from server.endpoints.mesh.gateways import connect_instances
 from server.endpoints.mesh.intentions import intentions_to
 from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports
+from server.leader.imports import find_wan_address
 from server.state.feature_gates import is_enabled
 from server.state.store import Store
 
@@ -72,7 +79,7 @@ def _exported_proxies(
     target = find_peer_target(exported, lookup, datacenter)
     service = target.service
     catalog = store.catalog.within(service.namespace)
-    proxies = catalog.with_checks(catalog.connect_instances(service.name, watch)[0])
+    proxies = catalog.with_checks(connect_instances(store, service, watch)[0])
     if not proxies:
         return []
     if service != exported and peer not in calling_peers(effective_exports(store, watch)[0], exported, target):
@@ -91,16 +98,30 @@ def _exported_proxies(
         sni=[find_server_name(exported, target, lookup, datacenter, peer, trust_domain)],
         spiffe_id=[
             naming.service_uri(service, datacenter, trust_domain),
-            GatewayIdentity(trust_domain, datacenter).uri,
+            *_gateway_identities(GatewayIdentity(trust_domain, datacenter), target, settings.protocol),
         ],
     )
-    statuses = (status for subset in target.subsets for status in _statuses_in(subset, proxies))
+    statuses = [status for subset in target.subsets for status in _statuses_in(subset, proxies)]
+    if any(row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in proxies):
+        instances = catalog.with_checks(catalog.service_instances(service.name, watch)[0])
+        statuses += (status for subset in target.subsets if subset.filter for status in _statuses_in(subset, instances))
     best = min(statuses, key=CHECK_STATUSES.index, default=CRITICAL)
     gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
     return [
         _gateway_as_proxy(row, exported, meta, max(best, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
         for row in catalog.with_checks(gateways)
     ]
+
+
+def _gateway_identities(gateway: GatewayIdentity, target: PeerTarget, protocol: str) -> list[str]:
+    """Return the gateways' identity, and for HTTP one that no certificate has, which changes with the subsets.
+
+    Callers replace their pooled connections when the identities change. Consul's would otherwise stay at an old subset.
+    """
+    if protocol not in L7_PROTOCOLS or target == PeerTarget(target.service):
+        return [gateway.uri]
+    digest = hashlib.sha256(msgspec.json.encode(target.shares)).hexdigest()[:12]
+    return [gateway.uri, f"{gateway.uri}/subsets/{digest}"]
 
 
 def _statuses_in(subset: ServiceResolverSubset, proxies: Sequence[CheckServiceNode]) -> set[str]:
@@ -166,7 +187,7 @@ def _exported_row(node: Node, service: NodeService, status: str) -> CheckService
         service_name=service.service,
         namespace=service.namespace,
     )
-    exported_node = Node(node=node.node, address=node.address, datacenter=node.datacenter)
+    exported_node = msgspec.structs.replace(node, create_index=0, modify_index=0)
     return CheckServiceNode(node=exported_node, service=service, checks=[check])
 
 
@@ -174,12 +195,15 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
     assert row.node is not None
     assert row.service is not None
     service = row.service
+    tagged = {tag: item for tag, item in (service.tagged_addresses or {}).items() if not tag.startswith(VIRTUAL_TAG)}
     exported = NodeService(
         id=service.id,
         service=service.service,
         tags=service.tags,
         meta=service.meta,
         address=service.address,
+        tagged_addresses=tagged or None,
+        enable_tag_override=service.enable_tag_override,
         port=service.port,
         ports=service.ports,
         weights=service.weights,
@@ -195,13 +219,12 @@ def _gateway_as_proxy(
     assert row.node is not None
     assert row.service is not None
     gateway, name = row.service, exported.name
-    wan = (gateway.tagged_addresses or {}).get("wan")
-    address, port = (wan.address, wan.port) if wan is not None and wan.address else (gateway.address, gateway.port)
+    address, port = find_wan_address(row.node, gateway)
     service = NodeService(
         kind=CONNECT_PROXY,
         id=f"{name}{PROXY_SUFFIX}:{gateway.id}",
         service=name + PROXY_SUFFIX,
-        address=address or (row.node.tagged_addresses or {}).get("wan", "") or row.node.address,
+        address=address,
         port=port,
         weights=gateway.weights,
         proxy=ConnectProxyConfig(destination_service_name=name),

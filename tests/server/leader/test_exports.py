@@ -356,6 +356,14 @@ async def test_a_service_too_large_for_one_message_does_not_end_the_stream(
     assert told() == {"b"}
 
 
+def test_a_large_service_is_sent_without_the_details_of_its_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_stream, "MAX_RESOURCE", 100)
+    for size, is_kept in ((10, True), (100, False)):
+        sent = msgspec.structs.replace(row(), node=Node(node="n", meta={"key": "x" * size}))
+        (received,) = decode(Instances, peer_stream._encode_instances([sent])).nodes
+        assert (received.node.node, bool(received.node.meta)) == ("n", is_kept)
+
+
 async def test_a_service_too_large_for_the_loop_is_still_exported(monkeypatch: pytest.MonkeyPatch) -> None:
     def too_long(*_: object) -> None:
         raise offload.BudgetExceeded
@@ -381,3 +389,15 @@ async def test_a_service_too_large_for_the_loop_is_still_exported(monkeypatch: p
     await server.call("Catalog.Register", node="n", address="10.0.0.8")
     await told("10.0.0.8")
     running.cancel()
+
+
+async def test_the_identities_of_an_http_service_change_with_its_subset() -> None:
+    server = await exporter()
+    await put(server, Kind="service-defaults", Name="web", Protocol="http")
+    subsets = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
+    identities = []
+    for name in ("v1", "v2", "v1"):
+        await put(server, Kind="service-resolver", Name="web", Subsets=subsets, DefaultSubset=name)
+        (gateway,) = exported(server)["web" + PROXY_SUFFIX]
+        identities.append(gateway.service.connect.peer_meta.spiffe_id)
+    assert identities[0] == identities[2] != identities[1]
