@@ -52,7 +52,9 @@ def find_peer_target(exported: ServiceRef, lookup: Lookup, datacenter: str) -> P
         shares = _find_shares(exported, _restrict(lookup, EntryKind.SERVICE_SPLITTER), datacenter)
     except RpcError:
         return PeerTarget(exported, ())
-    service = next(iter(shares)) if len(shares) == 1 else resolved.service
+    # Shares that leave the datacenter must not hand the calls to a service that only has a part of them.
+    with_all_calls = (name for name, own in shares.items() if round(sum(share.weight for share in own)) >= 100)
+    service = next(with_all_calls, resolved.service) if len(shares) == 1 else resolved.service
     return PeerTarget(service, tuple(shares[service])) if service in shares else resolved
 
 

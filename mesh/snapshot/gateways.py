@@ -79,7 +79,7 @@ from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSub
 
 _NOT_IN_MESH = frozenset((ServiceRef("consul"),))
 _OUTLIERS = OutlierDetection(max_ejection_percent=50)
-"""A mesh gateway skips endpoints to which it cannot connect. By default Envoy would skip none in a small cluster."""
+"""A gateway skips endpoints that keep failing. By default Envoy would skip none in a small cluster."""
 
 
 class ReadableExports(Dependency[ExportedServicesConfigEntry], frozen=True):
@@ -479,6 +479,9 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
         peers = tuple(peer for peer, _ in authorization_rules.peers) if egress.name == peered_name else ()
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
+        if name in draft.clusters:  # The service `v1.web` must not replace the intentions for the subset `v1` of `web`.
+            draft.add_problem(f"service {label}: {name} is left out, as another service or address has that name")
+            continue
         protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.protocol)
         cluster = Cluster(
             name,
@@ -486,6 +489,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             protocol=protocol,
             tls=own_tls,
             connect_timeout=egress.subset.connect_timeout / SECOND or connect_timeout,
+            outliers=_OUTLIERS,
             balancing=subset_balancing(egress.subset, balancer),
             keepalive=_keepalive(draft.settings),
             namespace=namespace,

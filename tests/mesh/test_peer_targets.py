@@ -58,3 +58,14 @@ def test_a_splitter_leads_to_another_service_only_if_that_gets_all_calls(weights
     entries = {("service-splitter", "web", ""): ServiceSplitterConfigEntry(name="web", splits=splits)}
     target = find_peer_target(WEB, lambda *key: entries.get(key), "dc1")
     assert (target.service.name, [share.weight for share in target.shares]) == (service, shares)
+
+
+def test_a_share_in_another_datacenter_does_not_export_the_service_of_the_other_share():
+    splits = [ServiceSplit(service=name, weight=50) for name in ("far", "db")]
+    entries = {
+        ("service-splitter", "web", ""): ServiceSplitterConfigEntry(name="web", splits=splits),
+        ("service-resolver", "far", ""): ServiceResolverConfigEntry(
+            name="far", redirect=ServiceResolverRedirect(datacenter="dc2")
+        ),
+    }
+    assert find_peer_target(WEB, lambda *key: entries.get(key), "dc1").service == WEB

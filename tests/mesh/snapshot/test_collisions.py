@@ -1,7 +1,7 @@
 """Which of two colliding parts stays, and what the proxy reports about the other."""
 
 from mesh.naming import is_detection
-from tests.mesh.snapshot.world import World, table
+from tests.mesh.snapshot.world import TAIL, World, table
 
 
 async def http_world():
@@ -52,3 +52,13 @@ async def test_an_upstream_is_not_taken_for_an_internal_listener():
     snapshot = await world.compose(await world.sidecar("web", Upstreams=upstreams))
     assert len(snapshot.listeners) == 2
     assert not any(is_detection(part.name) for part in (*snapshot.listeners, *snapshot.clusters))
+
+
+async def test_a_service_does_not_replace_the_intentions_for_a_subset_of_another():
+    world = await http_world()
+    await world.write(Kind="service-resolver", Name="db", Subsets={"v1": {}})
+    await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "db"}, {"Name": "v1.db"}])
+    gateway = await world.register("edge", "10.0.0.1", Service="gw", Kind="terminating-gateway", Port=8443)
+    snapshot = await world.compose(gateway)
+    assert table(snapshot, f"v1.db.{TAIL}").authorization.service == "db"
+    assert "service v1.db" in snapshot.problems[0]
