@@ -23,6 +23,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
 from model.kinds import EntryKind
+from model.names import find_spelling
 from model.namespaces import DEFAULT_PARTITION, Stored, spelled
 from model.structs.catalog import EnvoyExtension, MeshGatewayConfig, ServiceRef, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
@@ -128,7 +129,8 @@ def common_protocol(lookup: Lookup, default: str = DEFAULT_PROTOCOL) -> str:
     """Return the protocol of services that do not define one."""
     common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     if isinstance(common, ProxyConfigEntry):
-        protocol = (common.config or {}).get("protocol")
+        config = common.config or {}
+        protocol = config.get(find_spelling("protocol", config))
         if isinstance(protocol, float) and protocol.is_integer():
             protocol = int(protocol)
         if isinstance(protocol, str | int | float) and protocol != "":

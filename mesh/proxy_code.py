@@ -102,8 +102,11 @@ def _writes_files(extension: EnvoyExtension) -> bool:
 
 
 def _in_logs(logs: AccessLogsConfig) -> Iterator[Code]:
-    if logs.enabled and (logs.type == "file" or _READING_VARIABLE.search(_decode_formats(logs))):
-        yield Code("accesslogs", _encode([logs.type, logs.path, logs.text_format, logs.json_format]))
+    """Yield the file and the format apart, enabled or not: each may be merged with the central settings."""
+    if logs.path:
+        yield Code("accesslogs", _encode(logs.path))
+    if _READING_VARIABLE.search(_decode_formats(logs)):
+        yield Code("accesslogs", _encode([logs.text_format, logs.json_format]))
 
 
 def _decode_formats(logs: AccessLogsConfig) -> str:

@@ -1,6 +1,6 @@
 """Central defaults of a proxy: proxy-defaults and service-defaults, merged into its registration. Pure.
 
-A registration's own settings override its service's defaults, which override the defaults of all proxies.
+This module reads the layers; `mesh.services.layers` says how they combine.
 An upstream is in its proxy's namespace unless it names another; without `has_namespaces` that name has no effect.
 """
 
@@ -9,10 +9,19 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.chains import declared_protocol, find_protocol_defaults
+from mesh.chains import common_protocol, declared_protocol, find_protocol_defaults
 from mesh.extensions.rules import KINDS
 from mesh.lookup import Lookup
 from mesh.proxy_code import is_marked, mark_service
+from mesh.services.layers import (
+    PROXY_CONFIG,
+    UPSTREAM_CONFIG,
+    UPSTREAM_GATEWAY_MODE,
+    Layer,
+    merge_config,
+    merge_fields,
+    merge_value,
+)
 from mesh.services.upstream_settings import (
     ALL_UPSTREAMS,
     IS_OVERRIDE,
@@ -23,12 +32,11 @@ from mesh.services.upstream_settings import (
     to_key,
 )
 from model.go.json import to_json
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.namespaces import DEFAULT_PARTITION, Stored, resolve, spelled
 from model.structs.catalog import (
-    AccessLogsConfig,
     ConnectProxyConfig,
-    ExposeConfig,
     MeshGatewayConfig,
     NodeService,
     PeeredServiceName,
@@ -36,7 +44,7 @@ from model.structs.catalog import (
     ServiceRef,
     Upstream,
 )
-from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, UpstreamConfig
+from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, UpstreamConfig, UpstreamConfiguration
 from model.structs.config_rpc import OpaqueUpstreamConfig, ServiceConfigResponse
 
 ENVOY_EXTENSIONS = "envoy_extensions"
@@ -49,6 +57,8 @@ OTHER_PORTS = "*"
 UPSTREAM_ROUTERS = "upstream_routers"
 """The proxy setting that holds the `Routers` from its service's defaults."""
 TRANSPARENT = "transparent"
+
+_Layers = dict[Layer, dict[str, Any]]
 
 
 def _settings_key(upstream: Upstream, service: NodeService, has_namespaces: bool) -> ServiceID:
@@ -76,33 +86,26 @@ def resolve_defaults(
     common = common if isinstance(common, ProxyConfigEntry) else ProxyConfigEntry()
     service_defaults = lookup(EntryKind.SERVICE_DEFAULTS, service, namespace)
     service_defaults = service_defaults if isinstance(service_defaults, ServiceConfigEntry) else ServiceConfigEntry()
-    gateway = service_defaults.mesh_gateway if service_defaults.mesh_gateway.mode else common.mesh_gateway
-    keys = [*upstreams]
-    if (mode or service_defaults.mode or common.mode) == TRANSPARENT and service_defaults.upstream_config is not None:
-        overrides = service_defaults.upstream_config.overrides or ()
-        keys += [ServiceID(item.name, resolve(item.namespace, namespace)) for item in overrides if not item.peer]
-    configs = {key: _upstream_defaults(lookup, common, service_defaults, key) for key in dict.fromkeys(keys)}
-    if (mode or service_defaults.mode or common.mode) == TRANSPARENT:
-        general = service_defaults.upstream_config.defaults if service_defaults.upstream_config is not None else None
+    fields = merge_fields({Layer.GLOBAL: common, Layer.SERVICE: service_defaults})
+    section = service_defaults.upstream_config or UpstreamConfiguration()
+    overrides = {  # Of two for the same upstream, the last one counts.
+        to_key(PeeredServiceName(item.peer, ServiceRef(item.name, resolve(item.namespace, namespace)))): item
+        for item in section.overrides or ()
+    }
+    is_transparent = (mode or fields["mode"]) == TRANSPARENT
+    general = section.defaults or UpstreamConfig()
+    if not general.mesh_gateway.mode and not fields["mesh_gateway"].mode:
+        general = msgspec.structs.replace(general, mesh_gateway=_gateway_in_config(common))
+    keys = dict.fromkeys((*upstreams, *overrides) if is_transparent else upstreams)
+    configs = {key: _upstream_defaults(_callee_layers(lookup, key), general, overrides.get(key)) for key in keys}
+    if is_transparent:  # The protocols of the services that this stands for come from their chains.
         configs[ServiceID(ALL_UPSTREAMS, namespace)] = {
-            **({MESH_GATEWAY: {"Mode": gateway.mode}} if gateway.mode else {}),
-            **(_upstream_settings(general) if general is not None else {}),
+            **({MESH_GATEWAY: {"Mode": fields["mesh_gateway"].mode}} if fields["mesh_gateway"].mode else {}),
+            **_upstream_defaults({}, general, None),
         }
     return ServiceConfigResponse(
-        access_logs=common.access_logs,
-        proxy_config={**(common.config or {}), **_proxy_settings(service_defaults, common)} or None,
-        mesh_gateway=gateway,
-        expose=service_defaults.expose if service_defaults.expose != ExposeConfig() else common.expose,
-        mode=service_defaults.mode or common.mode,
-        mutual_tls_mode=service_defaults.mutual_tls_mode or common.mutual_tls_mode,
-        envoy_extensions=[*(common.envoy_extensions or ()), *(service_defaults.envoy_extensions or ())] or None,
-        transparent_proxy=msgspec.structs.replace(
-            common.transparent_proxy,
-            outbound_listener_port=service_defaults.transparent_proxy.outbound_listener_port
-            or common.transparent_proxy.outbound_listener_port,
-            dialed_directly=service_defaults.transparent_proxy.dialed_directly
-            or common.transparent_proxy.dialed_directly,
-        ),
+        **fields,
+        proxy_config=merge_config(PROXY_CONFIG, _proxy_layers(lookup, service_defaults, common)) or None,
         destination=service_defaults.destination or ServiceConfigResponse().destination,
         meta=service_defaults.meta,
         upstream_id_configs=[
@@ -112,61 +115,58 @@ def resolve_defaults(
     )
 
 
-def _proxy_settings(entry: ServiceConfigEntry, common: ProxyConfigEntry) -> dict[str, Any]:
-    """Return the service's defaults as settings of its proxies."""
-    declared, protocol, ports = entry.declared, entry.protocol, entry.ports or []
-    if declared is not None and not protocol and not (common.config or {}).get("protocol"):
-        protocol, ports = declared.protocol, [*(declared.ports or ()), *ports]
+def _gateway_in_config(common: ProxyConfigEntry) -> MeshGatewayConfig:
+    """Return the gateway mode for upstreams that proxy-defaults has as a key of its `Config`."""
+    value = (common.config or {}).get(MESH_GATEWAY)
+    try:
+        return decode_ignoring_unknown(MeshGatewayConfig, value) if value else MeshGatewayConfig()
+    except WeakError:
+        return MeshGatewayConfig()
+
+
+def _proxy_layers(lookup: Lookup, entry: ServiceConfigEntry, common: ProxyConfigEntry) -> _Layers:
+    """Return the central layers of the `Config` of a service's proxies."""
+    layers: _Layers = {}
+    declared, ports = entry.declared, entry.ports or []
+    if declared is not None and not entry.protocol and not common_protocol(lookup, ""):
+        layers[Layer.DECLARED], ports = {"protocol": declared.protocol}, [*(declared.ports or ()), *ports]
     settings = {
-        "protocol": protocol,
+        "protocol": entry.protocol,
         PORT_PROTOCOLS: {port.name: port.protocol for port in ports},
         DECLARED_PROTOCOLS: declared
         and {OTHER_PORTS: declared.protocol, **{port.name: port.protocol for port in declared.ports or ()}},
         UPSTREAM_ROUTERS: entry.upstream_config and entry.upstream_config.routers,
-        "max_inbound_connections": entry.max_inbound_connections,
+        "max_inbound_connections": max(entry.max_inbound_connections, 0),
         "max_request_headers_kb": entry.max_request_headers_kb,
-        "local_connect_timeout_ms": entry.local_connect_timeout_ms,
-        "local_request_timeout_ms": entry.local_request_timeout_ms,
+        "local_connect_timeout_ms": max(entry.local_connect_timeout_ms, 0),
+        "local_request_timeout_ms": max(entry.local_request_timeout_ms, 0),
         "balance_inbound_connections": entry.balance_inbound_connections,
     }
-    return {key: value for key, value in settings.items() if value}
+    return {**layers, Layer.GLOBAL: common.config or {}, Layer.SERVICE: _without_empty(**settings)}
 
 
-def _upstream_defaults(
-    lookup: Lookup, common: ProxyConfigEntry, service_defaults: ServiceConfigEntry, key: ServiceID
-) -> dict[str, Any]:
-    """Return the settings for calls to an upstream.
+def _callee_layers(lookup: Lookup, key: ServiceID) -> _Layers:
+    """Return the layers of an upstream's `Config` that are the same for all callers. A peer says its own protocol."""
+    if from_key(key).peer:
+        return {}
+    target = lookup(EntryKind.SERVICE_DEFAULTS, key.id, key.namespace)
+    extensions = _list_caller_extensions(target) if isinstance(target, ServiceConfigEntry) else None
+    protocol_entry = find_protocol_defaults(lookup, key.id, key.namespace)
+    return {
+        Layer.DECLARED: _without_empty(protocol=declared_protocol(protocol_entry)),
+        Layer.GLOBAL: _without_empty(protocol=common_protocol(lookup, "")),
+        Layer.CALLEE: _without_empty(protocol=protocol_entry and protocol_entry.protocol, envoy_extensions=extensions),
+    }
 
-    Those are its protocol, the caller's defaults for all upstreams, and those for this one. The protocol of a peer's
-    service comes from the peer.
-    """
-    settings_found: dict[str, Any] = {}
-    upstream = from_key(key)
-    name, peer = upstream.service_name.name, upstream.peer
-    protocol = (common.config or {}).get("protocol") if not peer else ""
-    target = lookup(EntryKind.SERVICE_DEFAULTS, name, key.namespace) if not peer else None
-    protocol_entry = find_protocol_defaults(lookup, name, key.namespace) if not peer else None
-    if protocol_entry is not None and protocol_entry.protocol:
-        protocol = protocol_entry.protocol
-    if protocol := protocol or declared_protocol(protocol_entry):
-        settings_found["protocol"] = protocol
-    if isinstance(target, ServiceConfigEntry) and (extensions := _list_caller_extensions(target)):
-        settings_found[ENVOY_EXTENSIONS] = extensions
-    settings = service_defaults.upstream_config
-    if settings is not None:
-        overrides = [
-            item
-            for item in settings.overrides or ()
-            if (item.name, item.peer) == (name, peer)
-            and resolve(item.namespace, service_defaults.namespace) == key.namespace
-        ]
-        if settings.defaults is not None:
-            settings_found.update(_upstream_settings(settings.defaults))
-        for item in overrides:
-            settings_found.update(_upstream_settings(item))
-            if item.mesh_gateway.mode:
-                settings_found[MESH_GATEWAY] = {"Mode": item.mesh_gateway.mode, IS_OVERRIDE: True}
-    return settings_found
+
+def _upstream_defaults(callee: _Layers, general: UpstreamConfig, override: UpstreamConfig | None) -> dict[str, Any]:
+    """Return the central settings for calls to an upstream, with the gateway mode that `UpstreamConfig` gives it."""
+    own = {Layer.UPSTREAM_DEFAULTS: general, **({Layer.OVERRIDE: override} if override is not None else {})}
+    settings = merge_config(UPSTREAM_CONFIG, callee | {layer: _upstream_settings(item) for layer, item in own.items()})
+    if mode := merge_value(UPSTREAM_GATEWAY_MODE, {layer: item.mesh_gateway.mode for layer, item in own.items()}):
+        is_override = override is not None and override.mesh_gateway.mode
+        settings[MESH_GATEWAY] = {"Mode": mode, IS_OVERRIDE: True} if is_override else {"Mode": mode}
+    return settings
 
 
 def _list_caller_extensions(target: ServiceConfigEntry) -> list[Any]:
@@ -175,16 +175,17 @@ def _list_caller_extensions(target: ServiceConfigEntry) -> list[Any]:
 
 
 def _upstream_settings(config: UpstreamConfig) -> dict[str, Any]:
-    settings = {
-        "envoy_listener_json": config.envoy_listener_json,
-        "envoy_cluster_json": config.envoy_cluster_json,
-        "protocol": config.protocol,
-        "connect_timeout_ms": config.connect_timeout_ms,
-        "limits": to_json(config.limits) if config.limits is not None else None,
-        "passive_health_check": to_json(config.passive_health_check) if config.passive_health_check else None,
-        "balance_outbound_connections": config.balance_outbound_connections,
-        MESH_GATEWAY: {"Mode": config.mesh_gateway.mode} if config.mesh_gateway.mode else None,
-    }
+    sections = {"limits": config.limits, "passive_health_check": config.passive_health_check}
+    return _without_empty(
+        envoy_listener_json=config.envoy_listener_json,
+        envoy_cluster_json=config.envoy_cluster_json,
+        protocol=config.protocol.lower(),
+        connect_timeout_ms=config.connect_timeout_ms,
+        balance_outbound_connections=config.balance_outbound_connections,
+    ) | {key: to_json(section) for key, section in sections.items() if section is not None}
+
+
+def _without_empty(**settings: Any) -> dict[str, Any]:
     return {key: value for key, value in settings.items() if value}
 
 
@@ -211,6 +212,7 @@ class EffectiveProxy(NamedTuple):
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:
     """Return a registration with the central defaults for the settings that it does not have itself."""
     proxy = service.proxy
+    fields = merge_fields({Layer.CENTRAL: defaults, Layer.PROXY: proxy})
     configs = read_settings(defaults)
     common = defaults.mesh_gateway.mode
     upstreams = [
@@ -218,51 +220,27 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
         for item in proxy.upstreams or ()
     ]
     # Consul's agents also do this for gateways, which must not have upstreams, so their registrations are rejected.
-    if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == CONNECT_PROXY:
+    if fields["mode"] == TRANSPARENT and service.kind == CONNECT_PROXY:
         if proxy.mesh_gateway.mode:
             configs.setdefault(ServiceID(ALL_UPSTREAMS, service.namespace), {})
         listed = {_settings_key(item, service, has_namespaces) for item in upstreams}
         upstreams += [
-            _create_central_upstream(key, config, proxy, common)
-            for key, config in configs.items()
-            if key not in listed and not from_key(key).peer
+            _create_central_upstream(key, config, proxy, common) for key, config in configs.items() if key not in listed
         ]
-    transparent = msgspec.structs.replace(
-        proxy.transparent_proxy,
-        outbound_listener_port=proxy.transparent_proxy.outbound_listener_port
-        or defaults.transparent_proxy.outbound_listener_port,
-        dialed_directly=proxy.transparent_proxy.dialed_directly or defaults.transparent_proxy.dialed_directly,
-    )
-    merged: ConnectProxyConfig = msgspec.structs.replace(
-        proxy,
-        access_logs=proxy.access_logs if proxy.access_logs != AccessLogsConfig() else defaults.access_logs,
-        config=_merge_config(defaults.proxy_config or {}, proxy.config or {}) or None,
-        mesh_gateway=proxy.mesh_gateway if proxy.mesh_gateway.mode else defaults.mesh_gateway,
-        expose=proxy.expose if proxy.expose != ExposeConfig() else defaults.expose,
-        mode=proxy.mode or defaults.mode,
-        mutual_tls_mode=proxy.mutual_tls_mode or defaults.mutual_tls_mode,
-        envoy_extensions=[*(defaults.envoy_extensions or ()), *(proxy.envoy_extensions or ())] or None,
-        transparent_proxy=transparent,
-        upstreams=upstreams or proxy.upstreams,
-    )
+    config = merge_config(PROXY_CONFIG, {Layer.CENTRAL: defaults.proxy_config, Layer.PROXY: proxy.config})
+    merged = msgspec.structs.replace(proxy, **fields, config=config or None, upstreams=upstreams or proxy.upstreams)
     service = msgspec.structs.replace(service, proxy=merged)
     return mark_service(service) if is_marked(defaults.meta) else service
-
-
-def _merge_config(central: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
-    """Return a proxy's settings. An empty `bind_address` does not lift a central restriction."""
-    merged = {**central, **own}
-    if not merged.get("bind_address") and central.get("bind_address") not in (None, "0.0.0.0", "::"):
-        merged["bind_address"] = central["bind_address"]
-    return merged
 
 
 def _create_central_upstream(
     key: ServiceID, config: dict[str, Any], proxy: ConnectProxyConfig, common: str
 ) -> Upstream:
     """Create an upstream that no registration lists, with all its settings, including those for gateways."""
+    name = from_key(key)
     upstream = Upstream(
-        destination_name=key.id,
+        destination_name=name.service_name.name,
+        destination_peer=name.peer,
         destination_namespace=spelled(key.namespace),
         destination_partition=DEFAULT_PARTITION,
         centrally_configured=True,
@@ -276,19 +254,12 @@ def _create_central_upstream(
 def _apply_upstream_defaults(
     upstream: Upstream, defaults: dict[str, Any], proxy: ConnectProxyConfig, common: str
 ) -> Upstream:
-    """Return an upstream with the central settings applied.
-
-    The gateway mode, in order of precedence: the upstream's own, that of `choose_gateway_mode`, and the
-    central one for the proxy (`common`).
-    """
+    """Return an upstream with its central settings applied; `common` is the central gateway mode of its proxy."""
     if upstream.destination_type not in ("", "service"):
         return upstream
     settings = {key: value for key, value in defaults.items() if key != MESH_GATEWAY}
     if upstream.destination_port or upstream.destination_peer:
         settings.pop("protocol", None)  # A named port's comes from the chain, and a peer says its own.
-    mode = upstream.mesh_gateway.mode or choose_gateway_mode(defaults, proxy.mesh_gateway.mode) or common
-    return msgspec.structs.replace(
-        upstream,
-        config={**settings, **(upstream.config or {})} or None,
-        mesh_gateway=MeshGatewayConfig(mode=mode),
-    )
+    mode = choose_gateway_mode(defaults, proxy.mesh_gateway.mode, common, upstream.mesh_gateway.mode)
+    config = merge_config(UPSTREAM_CONFIG, {Layer.CENTRAL: settings, Layer.UPSTREAM: upstream.config})
+    return msgspec.structs.replace(upstream, config=config or None, mesh_gateway=MeshGatewayConfig(mode=mode))

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.services.layers import UPSTREAM_GATEWAY_MODE, Layer, merge_value
 from model.codec.wire import from_wire, to_wire
 from model.namespaces import Stored
 from model.structs.catalog import PeeredServiceName, ServiceID, ServiceRef
@@ -70,7 +71,7 @@ def _list_peered(request: ServiceConfigRequest, reply: ServiceConfigResponse) ->
     settings = read_settings(reply)
     for key in dict.fromkeys((*settings, *list_requested(request, ""), ServiceID(ALL_UPSTREAMS))):
         config = settings.get(key, {})
-        if mode := choose_gateway_mode(config, request.mesh_gateway.mode) or reply.mesh_gateway.mode:
+        if mode := choose_gateway_mode(config, request.mesh_gateway.mode, reply.mesh_gateway.mode):
             config = {**config, MESH_GATEWAY: {"Mode": mode}}
         if config:
             yield PeeredUpstreamConfig(config, from_key(key))
@@ -87,8 +88,9 @@ def read_settings(reply: ServiceConfigResponse) -> dict[ServiceID, dict[str, Any
     return settings
 
 
-def choose_gateway_mode(settings: dict[str, Any], proxy_mode: str) -> str:
-    """Return the mode of an upstream's central override, else that of its proxy, else the default for upstreams."""
+def choose_gateway_mode(settings: dict[str, Any], proxy_mode: str, common: str = "", own: str = "") -> str:
+    """Return an upstream's gateway mode, from its central settings, its proxy's own and central mode, and its own."""
     central = settings.get(MESH_GATEWAY) or {}
-    mode: str = central.get("Mode", "")
-    return mode if central.get(IS_OVERRIDE) else proxy_mode or mode
+    layer = Layer.OVERRIDE if central.get(IS_OVERRIDE) else Layer.UPSTREAM_DEFAULTS
+    modes = {Layer.UPSTREAM: own, layer: central.get("Mode"), Layer.PROXY: proxy_mode, Layer.CENTRAL: common}
+    return str(merge_value(UPSTREAM_GATEWAY_MODE, modes))

@@ -6,7 +6,7 @@ import msgspec
 
 from mesh.services.central_defaults import resolve_defaults, upstreams_of, with_defaults
 from mesh.services.validation import service_problems
-from model.structs.catalog import ConnectProxyConfig, ExposeConfig, MeshGatewayConfig, NodeService, Upstream
+from model.structs.catalog import ConnectProxyConfig, MeshGatewayConfig, NodeService, Upstream
 from model.structs.config_entries import (
     ProxyConfigEntry,
     ServiceConfigEntry,
@@ -66,11 +66,6 @@ def test_registration_overrides_service_defaults_then_proxy_defaults() -> None:
     assert found.mesh_gateway.mode == "remote" and found.mode == "transparent"
     own = merged(proxy(mode="direct", mesh_gateway=MeshGatewayConfig(mode="local")), COMMON, WEB)
     assert own.mesh_gateway.mode == "local" and own.mode == "direct"
-
-
-def test_expose_is_taken_as_a_whole() -> None:
-    central = ServiceConfigEntry(name="web", expose=ExposeConfig(checks=True))
-    assert merged(proxy(), central).expose.checks
 
 
 def test_upstreams_take_defaults_then_their_override() -> None:

@@ -40,6 +40,8 @@ PROXY_CODE: list[dict[str, Any]] = [
     {"AccessLogs": {"Enabled": True, "Type": "file", "Path": "/var/log/web"}},
     {"AccessLogs": {"Enabled": True, "TextFormat": "%ENVIRONMENT(HOME)%"}},
     {"AccessLogs": {"Enabled": True, "JSONFormat": r'{"home": "\u0025\u0045NVIRONMENT(HOME)%"}'}},
+    {"AccessLogs": {"Path": "/var/log/web"}},  # The central settings may enable them.
+    {"AccessLogs": {"TextFormat": "%ENVIRONMENT(HOME)%"}},
 ]
 
 
@@ -120,7 +122,7 @@ async def test_agents_sync_proxies_with_central_code_under_the_gate() -> None:
     await server.call("ConfigEntry.Apply", entry=parse_entry(common), token=ROOT)
     await write_defaults(server, ROOT, {"Mode": "transparent", **ENTRY_CODE[0], **ENTRY_CODE[3]})
     defaults = await server.call("ConfigEntry.ResolveServiceConfig", name="web", token=token)
-    await register(server, token, with_defaults(proxy({}), defaults))
+    await register(server, token, with_defaults(proxy({"AccessLogs": {"TextFormat": "%BYTES_SENT%"}}), defaults))
     assert server.store.catalog.instance("n", "web-proxy")
 
 
