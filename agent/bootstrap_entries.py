@@ -46,7 +46,9 @@ async def write_entries(server: Server, entries: Iterable[dict[str, Any]]) -> No
             entry = parse_entry(raw)
             name = getattr(entry, "name", "") or ("global" if kind_of(entry) == EntryKind.PROXY_DEFAULTS else "mesh")
             secret = server.management_secret
-            query = ConfigEntryQuery(kind=kind_of(entry), name=name, token=secret, namespace=entry.namespace)
+            query = ConfigEntryQuery(
+                kind=kind_of(entry), name=name, token=secret, namespace=entry.namespace, ignores_case=True
+            )
             if (await server.call("ConfigEntry.Get", query)).entry is None:
                 await server.call("ConfigEntry.Apply", ConfigEntryRequest(op="upsert", entry=entry, token=secret))
         except (WeakError, RpcError) as error:

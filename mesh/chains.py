@@ -7,8 +7,9 @@ into other namespaces: arguments have them in stored form, chains and targets sp
 Source: recorded chains and error texts of Consul 1.16.
 """
 
+import math
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -17,7 +18,7 @@ from mesh.dialects import has_kubernetes_dialect
 from mesh.extensions.rules import CALL_EXTENSIONS
 from mesh.load_balancers import HASHING
 from mesh.localities import NEAR_FIRST
-from mesh.lookup import Lookup, referred_namespace
+from mesh.lookup import Lookup, WithoutNamespaces, referred_namespace
 from mesh.sameness import find_members
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -153,7 +154,34 @@ def compile_chain(
     port; routes match the paths of one port, so they apply to the port that they name, or else to the default port.
     Services without a failover of their own fail over to the sameness group `default_group`.
     """
-    return _Compiler(service, lookup, datacenter, trust_domain, overrides, port, default_group).compile()
+    settings = datacenter, trust_domain, overrides, port, default_group
+    try:
+        return _Compiler(service, lookup, *settings).compile()
+    except _MixedProtocols as error:
+        try:
+            return _Compiler(service, without_inherited_protocols(lookup), *settings).compile()
+        except RpcError:
+            raise error from None
+
+
+class _MixedProtocols(RpcError):
+    """The services of a chain have different protocols."""
+
+
+def without_inherited_protocols(lookup: Lookup) -> Lookup:
+    """Return a lookup in which a service-defaults without a protocol means TCP, as in Consul's chains.
+
+    Here it inherits that of proxy-defaults, as the proxies of both programs do. Entries that fit together only in
+    Consul's reading must keep working.
+    """
+
+    def find(kind: str, name: str, namespace: Stored = "") -> Any:
+        entry = lookup(kind, name, namespace)
+        if isinstance(entry, ServiceConfigEntry) and not entry.protocol and entry.declared is None:
+            return msgspec.structs.replace(entry, protocol=DEFAULT_PROTOCOL)
+        return entry
+
+    return WithoutNamespaces(find) if isinstance(lookup, WithoutNamespaces) else find
 
 
 def dialed_routes(node: DiscoveryGraphNode) -> dict[int, list[DiscoveryRoute]]:
@@ -307,7 +335,7 @@ class _Compiler:
         if not self.protocol:
             self.protocol = protocol
         elif protocol != self.protocol and not self.relays_bytes:
-            raise RpcError(
+            raise _MixedProtocols(
                 f'discovery chain "{self.service}" uses inconsistent protocols; '
                 f'service "{service}" has "{protocol}" which is not "{self.protocol}"'
             )
@@ -446,7 +474,7 @@ class _Compiler:
                 connect_timeout=target.connect_timeout,
                 request_timeout=entry.request_timeout if entry is not None else 0,
                 declared=self.is_declared(destination),
-                default=entry is None and failover is None,
+                default=failover is None and (entry is None or _is_empty(entry)),
                 target=target_id,
                 failover=failover,
             ),
@@ -659,16 +687,26 @@ class _Compiler:
             yield _Destination(service, subset, datacenter, target.peer, destination.port)
 
 
+def _is_empty(entry: ServiceResolverConfigEntry) -> bool:
+    """Return whether a resolver has no setting, at most metadata."""
+    targets = entry.subsets or entry.redirect or entry.failover or entry.tcp_routes
+    timeouts = entry.connect_timeout or entry.request_timeout
+    return not (targets or timeouts or entry.load_balancer or entry.prioritize_by_locality)
+
+
 def _combine_splits(outer: ServiceSplit, inner: DiscoverySplit) -> DiscoverySplit:
-    """Combine a share with that of a nested splitter: multiply the weights and merge the headers."""
+    """Combine a share with that of a nested splitter: multiply the weights and merge the headers.
+
+    The split that a message passes last wins: the inner one for requests, and the outer one for responses.
+    """
     definition = inner.definition or ServiceSplit()
     return DiscoverySplit(
         definition=msgspec.structs.replace(
             definition,
             request_headers=merge_header_modifiers(outer.request_headers, definition.request_headers),
-            response_headers=merge_header_modifiers(outer.response_headers, definition.response_headers),
+            response_headers=merge_header_modifiers(definition.response_headers, outer.response_headers),
         ),
-        weight=round(outer.weight * inner.weight) / 100,
+        weight=math.floor(outer.weight * inner.weight + 0.5) / 100,
         next_node=inner.next_node,
     )
 
@@ -682,5 +720,5 @@ def merge_header_modifiers(
     return HTTPHeaderModifiers(
         add={**(outer.add or {}), **(inner.add or {})} or None,
         set={**(outer.set or {}), **(inner.set or {})} or None,
-        remove=[*(outer.remove or ()), *(inner.remove or ())] or None,
+        remove=list(dict.fromkeys((*(outer.remove or ()), *(inner.remove or ())))) or None,
     )

@@ -44,6 +44,15 @@ SERVICE_ENTRY_KINDS = (*CHAIN_KINDS, EntryKind.SERVICE_INTENTIONS)
 """The entries that are named after a service."""
 LINKING_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
 """The entries that link a gateway to a list of services."""
+CASE_INSENSITIVE_KINDS = frozenset(
+    (
+        *SERVICE_ENTRY_KINDS,
+        *LINKING_KINDS,
+        *(EntryKind.API_GATEWAY, EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE),
+        *(EntryKind.INLINE_CERTIFICATE, EntryKind.JWT_PROVIDER),
+    )
+)
+"""The entries that the API finds under any spelling of their names, as in Consul."""
 
 SHARED_KINDS = frozenset(
     (

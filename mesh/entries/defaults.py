@@ -38,6 +38,7 @@ from model.structs.config_entries import (
     ProxyConfigEntry,
     ServiceConfigEntry,
     UpstreamConfig,
+    UpstreamConfiguration,
     UpstreamLimits,
 )
 
@@ -82,7 +83,7 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
         raise RpcError(f"Ports has {len(ports)} ports, but may have at most {MAX_PORTS}")
     if len({port.name for port in ports}) < len(ports):
         raise RpcError("Ports names a port more than once")
-    upstreams = entry.upstream_config
+    upstreams = entry.upstream_config and _normalize_upstreams(entry.upstream_config)
     if upstreams is not None and upstreams.defaults is not None:
         if upstreams.defaults.name:
             raise RpcError("error in upstream defaults: Name must be empty")
@@ -103,6 +104,21 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
         protocol=entry.protocol.lower(),
         ports=ports or None,
         declared=_normalize_declared(entry.declared),
+        upstream_config=upstreams,
+    )
+
+
+def _normalize_upstreams(section: UpstreamConfiguration) -> UpstreamConfiguration:
+    """Return settings for upstreams with protocols in lower case; a negative timeout counts as none."""
+
+    def normalize(item: UpstreamConfig) -> UpstreamConfig:
+        timeout = max(item.connect_timeout_ms, 0)
+        return msgspec.structs.replace(item, protocol=item.protocol.lower(), connect_timeout_ms=timeout)
+
+    return msgspec.structs.replace(
+        section,
+        defaults=section.defaults and normalize(section.defaults),
+        overrides=section.overrides and list(map(normalize, section.overrides)),
     )
 
 
@@ -141,8 +157,6 @@ def _check_upstream(context: str, upstream: UpstreamConfig) -> None:
         raise RpcError(
             f"{context}: invalid value for balance_outbound_connections: {upstream.balance_outbound_connections}"
         )
-    if upstream.connect_timeout_ms < 0:
-        raise RpcError(f"{context}: connect timeout cannot be negative")
     if problem := milliseconds_problem({"connect timeout": upstream.connect_timeout_ms}):
         raise RpcError(f"{context}: {problem}")
     if problem := upstream_limits_problem(upstream.limits or UpstreamLimits(), upstream.passive_health_check):

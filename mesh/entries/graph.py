@@ -9,7 +9,15 @@ import itertools
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
-from mesh.chains import L7_PROTOCOLS, common_protocol, compile_chain, match_of
+from mesh.chains import (
+    DEFAULT_PROTOCOL,
+    L7_PROTOCOLS,
+    common_protocol,
+    compile_chain,
+    match_of,
+    protocol_of,
+    without_inherited_protocols,
+)
 from mesh.entries.exports import check_export, find_exported
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocol
@@ -86,7 +94,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: A
     if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):
         after.check(check_protocol, changed)
     if kind == EntryKind.INGRESS_GATEWAY and entry is not None:
-        after.check(_check_listeners, entry, None, datacenter)
+        after.check(_check_listeners, entry, None, datacenter, True)
     if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.INGRESS_GATEWAY):
         return
     others = [other for other in entries if (kind_of(other), getattr(other, "name", ""), other.namespace) != key]
@@ -113,7 +121,7 @@ def _check_chains(
         after.check(_check_chain, service, datacenter)
     changed = None if has_all_changed else set(services)
     for gateway in sorted((item for item in entries if isinstance(item, IngressGatewayConfigEntry)), key=BY_NAMESPACE):
-        after.check(_check_listeners, gateway, changed, datacenter)
+        after.check(_check_listeners, gateway, changed, datacenter, False)
 
 
 def _check_plain_connections(lookup: Lookup, key: EntryKey, entry: ServiceConfigEntry | ProxyConfigEntry) -> None:
@@ -196,15 +204,25 @@ def _check_routed_ports(lookup: Lookup, service: ServiceRef, datacenter: str) ->
 
 
 def _check_listeners(
-    lookup: Lookup, gateway: IngressGatewayConfigEntry, changed: set[ServiceRef] | None, datacenter: str
+    lookup: Lookup, gateway: IngressGatewayConfigEntry, changed: set[ServiceRef] | None, datacenter: str, is_new: bool
 ) -> None:
-    """Check the protocols of a gateway's services: of those that have `changed`, or of all."""
+    """Check the protocols of a gateway's services: of those that have `changed`, or of all.
+
+    A TCP listener can relay any protocol, though not routes or splits. So an unrouted service may become HTTP behind
+    it; otherwise neither of the two entries could be changed first.
+    """
     for listener in gateway.listeners or ():
         for listed in listener.services or ():
             service = referred_service(listed, gateway.namespace)
             if service.name == WILDCARD or (changed is not None and service not in changed):
                 continue
-            if (protocol := compile_chain(service, lookup, datacenter, port=listed.port).protocol) != listener.protocol:
+            chain = compile_chain(service, lookup, datacenter, port=listed.port)
+            protocol, is_unrouted = chain.protocol, (chain.nodes or {})[chain.start_node].resolver is not None
+            if listener.protocol == DEFAULT_PROTOCOL and protocol in L7_PROTOCOLS and is_unrouted:
+                own = protocol_of(without_inherited_protocols(lookup), service.name, listed.port, service.namespace)
+                if not is_new or own == DEFAULT_PROTOCOL:
+                    continue
+            if protocol != listener.protocol:
                 port = f' at port "{listed.port}"' if listed.port else ""
                 raise RpcError(
                     f'service "{service}"{port} has protocol "{protocol}", which '

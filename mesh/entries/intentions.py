@@ -146,6 +146,13 @@ def check_sources_unqualified(entry: object) -> None:
         check_unqualified(f"Sources[{number}].Name", source.name, source.namespace)
 
 
+def check_peers(entry: object) -> None:
+    """Raise RpcError if an entry has intentions for a peer with a wildcard: such a denial would cover no caller."""
+    for number, source in enumerate((entry.sources if isinstance(entry, Entry) else None) or ()):
+        if WILDCARD in source.peer and source.action != "allow":
+            raise RpcError(f"Sources[{number}].Peer: cannot use wildcard '*' in peer")
+
+
 def check_entry(entry: Entry) -> None:
     """Raise RpcError unless an entry is valid."""
     if "*" in entry.name and entry.name != "*":

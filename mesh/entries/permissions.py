@@ -5,6 +5,8 @@ Source: error texts as recorded from Consul 1.16.
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from mesh.chains import L7_PROTOCOLS, protocol_of
 from mesh.entries.traffic import count_set, methods_problem, regex_problem
 from mesh.headers import line_problem
@@ -17,6 +19,18 @@ from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTT
 
 WILDCARD = "*"
 _ONE_CONDITION = "should only contain one of Present, Exact, Prefix, Suffix, or Regex"
+
+
+def uppercase_methods(permissions: list[IntentionPermission] | None) -> list[IntentionPermission] | None:
+    """Return permissions with their methods in the stored form."""
+
+    def uppercase(permission: IntentionPermission) -> IntentionPermission:
+        if permission.http is None or not permission.http.methods:
+            return permission
+        methods = [method.upper() for method in permission.http.methods]
+        return replace(permission, http=replace(permission.http, methods=methods))
+
+    return permissions and list(map(uppercase, permissions))
 
 
 def check_permissions(destination: str, field: str, permissions: Iterable[IntentionPermission]) -> None:

@@ -7,6 +7,7 @@ import msgspec
 
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, sameness_groups, traffic
 from mesh.entries.intentions import check_entry
+from mesh.entries.permissions import uppercase_methods
 from mesh.entries.references import check_references
 from mesh.entries.workload_policies import normalize_policy
 from mesh.intentions import normalize_intentions
@@ -33,6 +34,8 @@ def _normalize_intentions(
 ) -> config_entries.ServiceIntentionsConfigEntry:
     if not entry.sources:
         raise RpcError("At least one source is required")
+    sources = [msgspec.structs.replace(item, permissions=uppercase_methods(item.permissions)) for item in entry.sources]
+    entry = msgspec.structs.replace(entry, sources=sources)
     check_entry(entry)
     return normalize_intentions(entry)
 

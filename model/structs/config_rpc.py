@@ -70,6 +70,8 @@ class ConfigEntryQuery(Query, frozen=True):
     kind: str = ""
     name: str = ""
     knows_audit: Annotated[bool, WIRE_OMIT] = False
+    ignores_case: Annotated[bool, WIRE_OMIT] = False
+    """Whether an entry with another spelling of the name will do. Proxies follow only their own."""
 
 
 class ConfigEntryListAllRequest(Query, frozen=True):

@@ -19,7 +19,7 @@ from model.budget import charge
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.kinds import ROUTING_KINDS, EntryKind
+from model.kinds import CASE_INSENSITIVE_KINDS, ROUTING_KINDS, EntryKind
 from model.names import EntryKey, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored, spelled, stored
 from model.store import topics
@@ -71,6 +71,10 @@ def with_hash(entry: ConfigEntry) -> ConfigEntry:
 def entry_key(entry: ConfigEntry) -> EntryKey:
     """Return the key under which an entry is stored."""
     return EntryKey(kind_of(entry), entry_name(entry), entry.namespace)
+
+
+def _folded(key: EntryKey) -> EntryKey:
+    return key._replace(name=key.name.lower())
 
 
 def _indexes_of(namespace: Stored) -> tuple[str, ...]:
@@ -140,6 +144,7 @@ class ConfigEntries:
         self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
         self._by_namespace = self.rows.add_index(lambda row: (row.namespace,))
         self._by_kind_and_namespace = self.rows.add_index(lambda row: (kind_in_namespace(kind_of(row), row.namespace),))
+        self._by_folded_key = self.rows.add_index(lambda row: (_folded(entry_key(row)),))
         self._by_destination = self.rows.add_index(
             _index_intentions(lambda row: (name_in_namespace(ServiceRef(row.name, row.namespace)),))
         )
@@ -207,6 +212,16 @@ class ConfigEntries:
             watch.track(topics.entry(key))
         entry = self.rows.get(key)
         return entry, entry.modify_index if entry else self._own_index(namespace)
+
+    def find_spelling(self, key: EntryKey, watch: Watch | None = None) -> str:
+        """Return a name as the only entry that has it in any case spells it, or else unchanged.
+
+        Releases before 0.9 stored each spelling as an entry of its own; if there are several, only exact names count.
+        """
+        if watch is not None:
+            watch.track(topics.entry(_folded(key)))
+        entries = self._by_folded_key.find(_folded(key)) if key.kind in CASE_INSENSITIVE_KINDS else []
+        return entry_name(entries[0]) if len(entries) == 1 else key.name
 
     def lookup(self, watch: Watch | None = None, visited: set[Stored] | None = None) -> Lookup:
         """Return a function that finds entries; it tracks its reads on the watch.
@@ -444,7 +459,7 @@ class ConfigEntries:
         for namespace in served:
             self._journal.touch(topics.within(namespace, topics.entries_of_kind(key.kind)))
         lists = topics.touched_in(key.namespace, topics.ENTRIES, topics.entries_of_kind(key.kind))
-        self._journal.touch(*lists, topics.entry(key))
+        self._journal.touch(*lists, topics.entry(key), topics.entry(_folded(key)))
         if key.kind == EntryKind.SERVICE_INTENTIONS:
             self._journal.touch(topics.within(key.namespace, topics.intentions_to(ServiceName(key.name))))
             for entry in filter(None, versions):

@@ -34,7 +34,7 @@ from model.structs.config_rpc import (
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.newer_fields import require_known_fields
 from server.compat.older_servers import require_current_servers
-from server.endpoints.mesh.config_entries import apply, check_overrides
+from server.endpoints.mesh.config_entries import check_overrides, write_as_named
 from server.endpoints.mesh.entry_changes import check_audit
 from server.endpoints.mesh.entry_rights import (
     authorize_entry,
@@ -314,7 +314,7 @@ async def _write_entry(
         return bool((await WRITES["ConfigEntry.Delete"](context, request)).deleted)
     entry = msgspec.structs.replace(change.after, modify_index=index)
     request = ConfigEntryRequest(op="upsert-cas", entry=entry, token=token, namespace=DEFAULT_NAMESPACE)
-    return await apply(context, request, checks_audit=change.key in explicit)
+    return await write_as_named(context, request, checks_audit=change.key in explicit)
 
 
 async def _reply(

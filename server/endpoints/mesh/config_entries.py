@@ -1,6 +1,7 @@
 """ConfigEntry: reading and writing configuration entries."""
 
 import asyncio
+import contextlib
 import importlib
 from collections.abc import Sequence
 from typing import Any
@@ -9,7 +10,7 @@ import msgspec
 
 from eventloop.imports import import_in_thread
 from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
-from mesh.entries.intentions import check_sources_unqualified
+from mesh.entries.intentions import check_peers, check_sources_unqualified
 from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
@@ -20,7 +21,8 @@ from mesh.services.upstream_settings import list_requested, to_requested_form
 from model.budget import charge_by_size
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
-from model.kinds import SHARED_KINDS, EntryKind
+from model.kinds import CHAIN_KINDS, LINKING_KINDS, SHARED_KINDS, EntryKind
+from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored
 from model.store.watches import Watch
 from model.structs.config_entries import (
@@ -70,10 +72,43 @@ from server.state.store import Store
 
 
 @write("ConfigEntry.Apply")
-async def apply(context: Context, args: ConfigEntryRequest, checks_audit: bool = True) -> bool:
-    """Write an entry; False when a check-and-set did not match."""
+async def apply(context: Context, args: ConfigEntryRequest) -> bool:
+    """Write an entry in the place of the one with its name in any case; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
+    store, op = context.fsm.store, "upsert-cas" if args.op == "upsert-cas" else "upsert"
+    entry, authz = _place_entry(context, args)
+    check_peers(entry)
+    spelled_as_stored = _as_stored(store, authz, entry)
+    if spelled_as_stored is entry:
+        return await write_as_named(context, msgspec.structs.replace(args, op=op))
+    if op == "upsert-cas" or not _needs_its_spelling(store, entry, spelled_as_stored.name):
+        return await write_as_named(context, msgspec.structs.replace(args, op=op, entry=spelled_as_stored))
+    await write_as_named(context, msgspec.structs.replace(args, op=op))
+    with contextlib.suppress(Conflict):  # It stays while other entries depend on it.
+        await _write(context, authz, ConfigEntryRequest("delete", context.datacenter, spelled_as_stored))
+    return True
+
+
+def _as_stored(store: Store, authz: Authorizer, entry: Any) -> Any:
+    """Return an entry with the name of the one that it replaces. Raises RpcError, as rules distinguish spellings."""
+    name = store.config_entries.find_spelling(entry_key(entry))
+    if name == entry_name(entry):
+        return entry
+    renamed = msgspec.structs.replace(entry, name=name)
+    require_write(authz, entry)
+    require_write(authz, renamed)
+    return renamed
+
+
+def _needs_its_spelling(store: Store, entry: Any, stored_name: str) -> bool:
+    """Return whether an entry is spelled like its service, to which it would not apply under the stored name."""
+    is_exact = kind_of(entry) in (*CHAIN_KINDS, *LINKING_KINDS, EntryKind.API_GATEWAY)
+    return is_exact and store.catalog.within(entry.namespace).service_spelling(stored_name) == entry.name
+
+
+async def write_as_named(context: Context, args: ConfigEntryRequest, checks_audit: bool = True) -> bool:
+    """Validate, authorize and write an entry under exactly its name; False when a check-and-set did not match."""
     if isinstance(args.entry, TrustDomainConfigEntry):
         require_write(_place_entry(context, args)[1], args.entry)  # Before its certificates are parsed.
         await import_in_thread("mesh.entries.trust_domains")
@@ -158,6 +193,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
     if isinstance(args.entry, ProxyConfigEntry):
         check_proxy_defaults_name(args.entry.name)
     entry, authz = _place_entry(context, args)
+    entry = _as_stored(context.fsm.store, authz, entry)
     require_change(context.fsm.store, authz, entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":
@@ -185,7 +221,11 @@ def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> Config
     _check_kind(args.kind)
     namespace, authz = _read_scope(context, args, _may_be_any(args.kind, args.name))
     require_read(authz, args.kind, args.name, namespace)
-    entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch, namespace)
+    entries = context.fsm.store.config_entries
+    name = entries.find_spelling(EntryKey(args.kind, args.name, namespace), watch) if args.ignores_case else args.name
+    if name != args.name and not can_read(authz, args.kind, name, namespace):
+        name = args.name
+    entry, index = entries.get(args.kind, name, watch, namespace)
     entry = next(iter(hide_audited([restore_dialect(context.fsm.store, entry)], args.knows_audit)), None)
     reply = ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
     return hide_bound_services(args, reply)

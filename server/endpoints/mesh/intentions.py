@@ -7,6 +7,7 @@ import msgspec
 
 from mesh import intentions as logic
 from mesh.entries.intentions import check_unqualified, find
+from mesh.entries.permissions import uppercase_methods
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
 from mesh.policies.summaries import summarize
@@ -398,7 +399,7 @@ def _to_source(intention: Intention, **legacy: Any) -> SourceIntention:
         name=intention.source_name,
         namespace="" if is_implied else intention.source_ns,
         action=intention.action,
-        permissions=intention.permissions,
+        permissions=uppercase_methods(intention.permissions),
         description=intention.description,
         audit=intention.audit,
         type=intention.source_type or "consul",

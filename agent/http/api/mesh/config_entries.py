@@ -97,7 +97,8 @@ async def read(request: ApiRequest) -> ApiResponse:
             raise HttpError(404, message, meta_headers(reply, request))
         return request.json(entry_to_json(reply.entry), reply)
 
-    return await request.answer("ConfigEntry.Get", ConfigEntryQuery(kind=kind, name=name, **options), respond)
+    query = ConfigEntryQuery(kind=kind, name=name, ignores_case=True, **options)
+    return await request.answer("ConfigEntry.Get", query, respond)
 
 
 def _shown_list(entries: list[Any]) -> list[Any]:
