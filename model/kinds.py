@@ -50,6 +50,7 @@ CASE_INSENSITIVE_KINDS = frozenset(
         *LINKING_KINDS,
         *(EntryKind.API_GATEWAY, EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE),
         *(EntryKind.INLINE_CERTIFICATE, EntryKind.JWT_PROVIDER),
+        *(EntryKind.PROXY_DEFAULTS, EntryKind.MESH, EntryKind.EXPORTED_SERVICES),
     )
 )
 """The entries that the API finds under any spelling of their names, as in Consul."""

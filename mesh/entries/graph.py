@@ -94,7 +94,8 @@ def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: A
     if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):
         after.check(check_protocol, changed)
     if kind == EntryKind.INGRESS_GATEWAY and entry is not None:
-        after.check(_check_listeners, entry, None, datacenter, True)
+        is_new = (before := lookup(*key)) is None or before.listeners != entry.listeners
+        after.check(_check_listeners, entry, None, datacenter, is_new)
     if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.INGRESS_GATEWAY):
         return
     others = [other for other in entries if (kind_of(other), getattr(other, "name", ""), other.namespace) != key]

@@ -146,11 +146,16 @@ def check_sources_unqualified(entry: object) -> None:
         check_unqualified(f"Sources[{number}].Name", source.name, source.namespace)
 
 
-def check_peers(entry: object) -> None:
-    """Raise RpcError if an entry has intentions for a peer with a wildcard: such a denial would cover no caller."""
-    for number, source in enumerate((entry.sources if isinstance(entry, Entry) else None) or ()):
-        if WILDCARD in source.peer and source.action != "allow":
-            raise RpcError(f"Sources[{number}].Peer: cannot use wildcard '*' in peer")
+def check_unambiguous(source: SourceIntention, prefix: str) -> None:
+    """Raise RpcError for a source that would admit more than it seems to; `prefix` is its path in messages.
+
+    Only for the sources that a request names: releases before 0.9 stored these, which must not block other changes.
+    """
+    if WILDCARD in source.peer and source.action != "allow":  # It matches no peer.
+        raise RpcError(f"{prefix}Peer: cannot use wildcard '*' in peer")
+    for number, permission in enumerate(source.permissions or ()):
+        if permission.http is not None and not any(msgspec.structs.astuple(permission.http)):  # It matches all calls.
+            raise RpcError(f"{prefix}Permissions[{number}].HTTP should not be empty")
 
 
 def check_entry(entry: Entry) -> None:

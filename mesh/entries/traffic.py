@@ -223,8 +223,6 @@ def _check_target(
     target: routing.ServiceResolverFailoverTarget,
     has_namespaces: bool,
 ) -> None:
-    if target == routing.ServiceResolverFailoverTarget():
-        raise RpcError(f"{bad}: one of Service, ServiceSubset, Namespace, Partition, Peer or Datacenter is required")
     if target.peer:
         for field, value in (
             ("ServiceSubset", target.service_subset),

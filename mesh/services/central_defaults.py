@@ -223,7 +223,7 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
     if fields["mode"] == TRANSPARENT and service.kind == CONNECT_PROXY:
         if proxy.mesh_gateway.mode:
             configs.setdefault(ServiceID(ALL_UPSTREAMS, service.namespace), {})
-        listed = {_settings_key(item, service, has_namespaces) for item in upstreams}
+        listed = set(upstreams_of(service, has_namespaces))
         upstreams += [
             _create_central_upstream(key, config, proxy, common) for key, config in configs.items() if key not in listed
         ]
@@ -246,7 +246,7 @@ def _create_central_upstream(
         centrally_configured=True,
     )
     upstream = _apply_upstream_defaults(upstream, config, proxy, common)
-    if MESH_GATEWAY in config:
+    if upstream.mesh_gateway.mode:
         config = {**config, MESH_GATEWAY: {"Mode": upstream.mesh_gateway.mode}}
     return msgspec.structs.replace(upstream, config=config or None)
 

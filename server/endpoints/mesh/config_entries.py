@@ -10,7 +10,7 @@ import msgspec
 
 from eventloop.imports import import_in_thread
 from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
-from mesh.entries.intentions import check_peers, check_sources_unqualified
+from mesh.entries.intentions import check_sources_unqualified, check_unambiguous
 from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
@@ -29,6 +29,7 @@ from model.structs.config_entries import (
     GlobalRateLimitConfigEntry,
     ProxyConfigEntry,
     ServiceConfigEntry,
+    ServiceIntentionsConfigEntry,
     TrustDomainConfigEntry,
 )
 from model.structs.config_rpc import (
@@ -78,7 +79,8 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
         raise RpcError("missing config entry")
     store, op = context.fsm.store, "upsert-cas" if args.op == "upsert-cas" else "upsert"
     entry, authz = _place_entry(context, args)
-    check_peers(entry)
+    for number, source in enumerate((entry.sources or ()) if isinstance(entry, ServiceIntentionsConfigEntry) else ()):
+        check_unambiguous(source, f"Sources[{number}].")
     spelled_as_stored = _as_stored(store, authz, entry)
     if spelled_as_stored is entry:
         return await write_as_named(context, msgspec.structs.replace(args, op=op))

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.entries.intentions import check_unqualified, find
+from mesh.entries.intentions import check_unambiguous, check_unqualified, find
 from mesh.entries.permissions import uppercase_methods
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
@@ -371,10 +371,10 @@ def _upsert(context: Context, intention: Intention) -> IntentionMutation:
     )
     if intention.meta and (old is None or intention.meta != old.meta):
         raise RpcError("Meta must not be specified, or should be unchanged during an update.")
+    source = _to_source(intention, legacy_meta=None)
+    check_unambiguous(source, "Sources[0].")  # Consul's text.
     return IntentionMutation(
-        destination=logic.destination_side(intention),
-        source=logic.source_side(intention),
-        value=_to_source(intention, legacy_meta=None),
+        destination=logic.destination_side(intention), source=logic.source_side(intention), value=source
     )
 
 

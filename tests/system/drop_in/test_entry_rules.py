@@ -41,6 +41,19 @@ def test_a_denial_for_all_peers_is_refused(server):
     assert "cannot use wildcard" in refusal(server, "service-intentions", "peers", Sources=sources)
 
 
+def test_a_permission_with_only_empty_lists_is_refused(server):
+    permissions = [{"Action": "allow", "HTTP": {"Methods": [], "Header": []}}]
+    sources = [{"Name": "a", "Permissions": permissions}]
+    assert "HTTP should not be empty" in refusal(server, "service-intentions", "open", Sources=sources)
+    response = server.send("PUT", "connect/intentions/exact?source=a&destination=open", {"Permissions": permissions})
+    assert "HTTP should not be empty" in response.text
+
+
+def test_an_empty_failover_target_is_ignored(server):
+    server.write_entry("service-resolver", "sparse", Failover={"*": {"Targets": [{}, {"Service": "spare"}]}})
+    assert len(server.get("discovery-chain/sparse")["Chain"]["Targets"]) == 2
+
+
 def test_settings_for_upstreams_are_normalized(server):
     settings = {"Protocol": "HTTP", "ConnectTimeoutMs": -1}
     section = {"Defaults": settings, "Overrides": [{"Name": "db", **settings}]}
@@ -53,6 +66,7 @@ def test_settings_for_upstreams_are_normalized(server):
 def test_an_entry_is_found_replaced_and_deleted_in_any_case(server):
     server.write_entry("service-defaults", "cased", Protocol="grpc")
     assert server.get("config/service-defaults/CASED")["Protocol"] == "grpc"
+    assert server.get("config/proxy-defaults/Global")["Name"] == "global"
     assert server.put("config?cas=0", {"Kind": "service-defaults", "Name": "Cased"}) is False
     server.write_entry("service-defaults", "Cased", Protocol="http2")
     assert len(spellings(server, "service-defaults", "cased")) == 1
@@ -130,6 +144,7 @@ def test_a_tcp_listener_relays_calls_to_services_that_inherit_or_take_up_http(se
     listeners = [{"Port": port, "Protocol": "tcp", "Services": [{"Name": name}]} for name, port in ports.items()]
     server.write_entry("ingress-gateway", "edge", Listeners=listeners)
     server.write_entry("service-defaults", "changes", Protocol="http")
+    server.write_entry("ingress-gateway", "edge", Listeners=listeners)
     assert "does not match" in refusal(server, "service-router", "changes")
     assert "does not match" in refusal(server, "ingress-gateway", "second", Listeners=listeners)
     with Mesh(server, server.folder / "mesh") as mesh:

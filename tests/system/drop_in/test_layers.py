@@ -133,6 +133,13 @@ def test_the_global_config_may_have_a_gateway_mode_and_capitals(client):
     assert find(proxy["Upstreams"][0], "Config.protocol") == "http"
 
 
+def test_a_query_does_not_hide_the_override_for_a_service_of_its_name(client):
+    query = {"DestinationType": "prepared_query", "DestinationName": "db", "LocalBindPort": 9000}
+    service = {"Mode": "transparent", "UpstreamConfig": {"Overrides": [{"Name": "db", "ConnectTimeoutMs": 7}]}}
+    proxy = merge(client, "querying", SERVICE=service, PROXY={"Upstreams": [query]})
+    assert [item.get("Config") for item in proxy["Upstreams"]] == [None, {"connect_timeout_ms": 7}]
+
+
 def test_a_transparent_proxy_gets_the_override_for_a_peer(client):
     section = {"Overrides": [{"Name": "db", "Peer": "far", "ConnectTimeoutMs": 7}]}
     proxy = merge(client, "importer", SERVICE={"Mode": "transparent", "UpstreamConfig": section})
