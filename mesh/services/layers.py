@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict, astuple, replace
 
 from model.structs.catalog import AccessLogsConfig
 
 
-class Layer(enum.Enum):
+class Layer(enum.StrEnum):
     """A place where a setting can be made."""
 
     UPSTREAM = "an upstream in the proxy's registration"
@@ -51,6 +51,8 @@ def concatenate(higher: list[Any] | None, lower: list[Any] | None) -> list[Any] 
 
 def by_field(higher: Struct, lower: Struct) -> Any:
     """Each field of a struct is merged by `first_set`."""
+    if not any(astuple(higher)):
+        return lower
     return replace(lower, **{name: value for name, value in asdict(higher).items() if value})
 
 
@@ -165,8 +167,12 @@ def merge_fields(structs: Mapping[Layer, Struct]) -> dict[str, Any]:
 
 def merge_config(rows: Mapping[str, Row], configs: Mapping[Layer, Mapping[str, Any] | None]) -> dict[str, Any]:
     """Return a `Config`. List the lowest layer first: of two spellings of a key, proxies read the later one."""
-    values: dict[str, dict[Layer, Any]] = {}
-    for layer, config in configs.items():
-        for key, value in (config or {}).items():
-            values.setdefault(key, {})[layer] = value
-    return {key: merge_value(rows.get(key) or rows[OTHER_KEYS], by_layer) for key, by_layer in values.items()}
+    merged: dict[str, Any] = {}
+    for config in configs.values():
+        if config and merged.keys().isdisjoint(config):  # As most do, the layer only adds keys.
+            merged.update(config)
+        elif config:
+            for key in config:
+                values = {other: item.get(key) for other, item in configs.items() if item}
+                merged[key] = merge_value(rows.get(key) or rows[OTHER_KEYS], values)
+    return merged
