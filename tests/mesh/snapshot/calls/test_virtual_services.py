@@ -5,6 +5,9 @@ from typing import Any
 import pytest
 
 from mesh.entries import virtual_services
+from model.parsers.config_entry_input import parse_entry
+from model.structs.config_rpc import ConfigEntryRequest
+from server.endpoints.mesh.entry_changes import copy_entry
 from tests.mesh.snapshot.world import World, listener
 from tests.server.endpoints.mesh.entries import delete
 
@@ -112,8 +115,9 @@ async def test_the_helpers_of_documents_lead_on_but_are_left_out() -> None:
 
 async def test_spellings_do_not_take_the_address_that_they_share() -> None:
     world = await create_world()
-    for name in ("DB", "old", "Old"):
-        await world.write(Name=name, **REDIRECT)
+    for name in ("DB", "old", "Old"):  # Releases before 0.9 stored each spelling.
+        entry = parse_entry({"Name": name, **REDIRECT})
+        await copy_entry(world.server, ConfigEntryRequest("upsert", "dc1", entry))
     assert await list_allowed(world) == {"db"}
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in (("old", 5000), ("Old", 5001))]
     (chain,) = await find_chains(world, "old", Upstreams=upstreams)

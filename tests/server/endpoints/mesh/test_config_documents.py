@@ -15,8 +15,8 @@ from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.catalog import NodeService, ServiceConnect
 from model.structs.config_entries import ServiceConfigEntry
+from server.endpoints.mesh.config_entries import write_as_named
 from server.query.context import ServerMember
-from server.query.registry import WRITES
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 from tests.server.endpoints.fake import FakeServer
 from tests.support.namespaces import create_command
@@ -156,14 +156,13 @@ async def test_a_document_is_not_stored_if_envoy_would_reject_its_entry() -> Non
 async def test_unfinished_work_of_other_documents_blocks_no_submission(monkeypatch: pytest.MonkeyPatch) -> None:
     server = FakeServer()
     server.add_consul_agent()
-    apply = WRITES["ConfigEntry.Apply"]
 
     async def refuse(context: Any, args: Any, **options: Any) -> Any:
         if args.entry.name == "web":
             raise RpcError("not possible until all servers are upgraded")
-        return await apply(context, args, **options)
+        return await write_as_named(context, args, **options)
 
-    monkeypatch.setattr("server.endpoints.mesh.config_documents.apply", refuse)
+    monkeypatch.setattr("server.endpoints.mesh.config_documents.write_as_named", refuse)
     assert "not possible until" in await refusal(submit(server, policy("a")))
     reply = await submit(server, policy("b", "db"))
     assert [one["Name"] for one in reply["Changes"]] == names(server) == ["db"]
@@ -215,13 +214,13 @@ async def test_a_concurrent_entry_write_is_not_lost(monkeypatch: pytest.MonkeyPa
 
 
 async def test_changes_written_before_a_conflict_are_reported_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    server, apply, others = FakeServer(), WRITES["ConfigEntry.Apply"], ["web"]
+    server, others = FakeServer(), ["web"]
     server.add_consul_agent()
 
     async def overtaken(context: Any, args: Any, **options: Any) -> Any:
-        return False if args.entry.name in others and others.pop() else await apply(context, args, **options)
+        return False if args.entry.name in others and others.pop() else await write_as_named(context, args, **options)
 
-    monkeypatch.setattr("server.endpoints.mesh.config_documents.apply", overtaken)
+    monkeypatch.setattr("server.endpoints.mesh.config_documents.write_as_named", overtaken)
     reply = await submit(server, policy("a", "db"), policy("b"))
     assert [one["Name"] for one in reply["Changes"]] == ["db", "web"] and not reply["Unchanged"]
     assert not others

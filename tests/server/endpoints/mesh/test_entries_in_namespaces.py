@@ -189,8 +189,8 @@ async def test_a_check_follows_references_through_namespaces_and_visits_no_other
     await write(server, "service-resolver", "lab/web", Redirect={"Service": "web", "Namespace": "shop"})
     await write(server, "ingress-gateway", "gw", Listeners=[{"Port": 80, "Services": [LAB_WEB]}])
     assert {item.name for item in server.store.config_entries.leading_to(ServiceRef("web", "shop"))} == {"web", "gw"}
-    with pytest.raises(RpcError, match='"lab/web" has protocol "http", which does not match'):
-        await write(server, "service-defaults", "shop/web", Protocol="http")
+    with pytest.raises(RpcError, match='"lab/web" has protocol "udp", which does not match'):
+        await write(server, "service-defaults", "shop/web", Protocol="udp")
     with pytest.raises(RpcError, match="circular"):
         await write(server, "service-resolver", "shop/web", Redirect={"Service": "web", "Namespace": "lab"})
 
