@@ -37,7 +37,7 @@ VIRTUAL_IPV6_PREFIX = bytes.fromhex("fd6c6963746f") + bytes(6)
 
 
 class EntryKey(NamedTuple):
-    """Identifies a configuration entry. Case matters: the log has always treated `Web` and `web` as two entries."""
+    """Identifies a configuration entry. The log treats `Web` and `web` as two; endpoints find the stored spelling."""
 
     kind: str
     name: str

@@ -23,7 +23,7 @@ class Layer(enum.StrEnum):
     UPSTREAM_DEFAULTS = "UpstreamConfig.Defaults in the service-defaults of the proxy's service"
     SERVICE = "the service-defaults of the proxy's service"
     CALLEE = "the service-defaults of the called service"
-    GLOBAL = "proxy-defaults"
+    GLOBAL = "the proxy-defaults"
     DECLARED = "what a platform such as Kubernetes declares"
     CENTRAL = "the servers' reply, in which the entries are already merged; the last layer of every row"
 
