@@ -146,6 +146,18 @@ def check_sources_unqualified(entry: object) -> None:
         check_unqualified(f"Sources[{number}].Name", source.name, source.namespace)
 
 
+def check_unambiguous(source: SourceIntention, prefix: str) -> None:
+    """Raise RpcError for a source that would admit more than it seems to; `prefix` is its path in messages.
+
+    Only for the sources that a request names: releases before 0.9 stored these, which must not block other changes.
+    """
+    if WILDCARD in source.peer and source.action != "allow":  # It matches no peer.
+        raise RpcError(f"{prefix}Peer: cannot use wildcard '*' in peer")
+    for number, permission in enumerate(source.permissions or ()):
+        if permission.http is not None and not any(msgspec.structs.astuple(permission.http)):  # It matches all calls.
+            raise RpcError(f"{prefix}Permissions[{number}].HTTP should not be empty")
+
+
 def check_entry(entry: Entry) -> None:
     """Raise RpcError unless an entry is valid."""
     if "*" in entry.name and entry.name != "*":

@@ -6,7 +6,8 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.entries.intentions import check_unqualified, find
+from mesh.entries.intentions import check_unambiguous, check_unqualified, find
+from mesh.entries.permissions import uppercase_methods
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
 from mesh.policies.summaries import summarize
@@ -370,10 +371,10 @@ def _upsert(context: Context, intention: Intention) -> IntentionMutation:
     )
     if intention.meta and (old is None or intention.meta != old.meta):
         raise RpcError("Meta must not be specified, or should be unchanged during an update.")
+    source = _to_source(intention, legacy_meta=None)
+    check_unambiguous(source, "Sources[0].")  # Consul's text.
     return IntentionMutation(
-        destination=logic.destination_side(intention),
-        source=logic.source_side(intention),
-        value=_to_source(intention, legacy_meta=None),
+        destination=logic.destination_side(intention), source=logic.source_side(intention), value=source
     )
 
 
@@ -398,7 +399,7 @@ def _to_source(intention: Intention, **legacy: Any) -> SourceIntention:
         name=intention.source_name,
         namespace="" if is_implied else intention.source_ns,
         action=intention.action,
-        permissions=intention.permissions,
+        permissions=uppercase_methods(intention.permissions),
         description=intention.description,
         audit=intention.audit,
         type=intention.source_type or "consul",
