@@ -17,6 +17,7 @@ class Feature(NamedTuple):
 
 
 IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
+INHERIT_EXPOSED_PATHS: Final = "inherit-exposed-paths"
 LOCALIZED_DNS: Final = "localized-dns"
 NAMESPACES: Final = "namespaces"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
@@ -25,6 +26,12 @@ SHARED_EXPORTS: Final = "peering-shared-exports"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
+    ),
+    INHERIT_EXPOSED_PATHS: Feature(
+        "A proxy that exposes only its checks also exposes the paths of its defaults",
+        "mesh",
+        is_default=False,
+        is_default_when_new=True,
     ),
     LOCALIZED_DNS: Feature(
         "Envoys beside consul-dataplane resolve the virtual names of their upstreams",

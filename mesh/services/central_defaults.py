@@ -75,18 +75,24 @@ def find_router(routers: Any, upstream: str, namespace: Stored, own: Stored) -> 
 
 
 def resolve_defaults(
-    lookup: Lookup, service: str, upstreams: Sequence[ServiceID], mode: str = "", namespace: Stored = ""
+    lookup: Lookup,
+    service: str,
+    upstreams: Sequence[ServiceID],
+    mode: str = "",
+    namespace: Stored = "",
+    inherits_paths: bool = False,
 ) -> ServiceConfigResponse:
     """Return the central defaults for the proxies of a service and for each of their upstreams.
 
     A transparent proxy (`mode` is that of its registration) calls services that it does not list: it gets all
-    upstreams that have settings, and under the name "*" the settings for the others.
+    upstreams that have settings, and under the name "*" the settings for the others. See `merge_fields` for
+    `inherits_paths`.
     """
     common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     common = common if isinstance(common, ProxyConfigEntry) else ProxyConfigEntry()
     service_defaults = lookup(EntryKind.SERVICE_DEFAULTS, service, namespace)
     service_defaults = service_defaults if isinstance(service_defaults, ServiceConfigEntry) else ServiceConfigEntry()
-    fields = merge_fields({Layer.GLOBAL: common, Layer.SERVICE: service_defaults})
+    fields = merge_fields({Layer.GLOBAL: common, Layer.SERVICE: service_defaults}, inherits_paths)
     section = service_defaults.upstream_config or UpstreamConfiguration()
     overrides = {  # Of two for the same upstream, the last one counts.
         to_key(PeeredServiceName(item.peer, ServiceRef(item.name, resolve(item.namespace, namespace)))): item
@@ -105,6 +111,7 @@ def resolve_defaults(
         }
     return ServiceConfigResponse(
         **fields,
+        inherits_paths=inherits_paths,
         proxy_config=merge_config(PROXY_CONFIG, _proxy_layers(lookup, service_defaults, common)) or None,
         destination=service_defaults.destination or ServiceConfigResponse().destination,
         meta=service_defaults.meta,
@@ -212,7 +219,7 @@ class EffectiveProxy(NamedTuple):
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_namespaces: bool = True) -> NodeService:
     """Return a registration with the central defaults for the settings that it does not have itself."""
     proxy = service.proxy
-    fields = merge_fields({Layer.CENTRAL: defaults, Layer.PROXY: proxy})
+    fields = merge_fields({Layer.CENTRAL: defaults, Layer.PROXY: proxy}, defaults.inherits_paths)
     configs = read_settings(defaults)
     common = defaults.mesh_gateway.mode
     upstreams = [

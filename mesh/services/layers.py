@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 from msgspec.structs import asdict, astuple, replace
 
-from model.structs.catalog import AccessLogsConfig
+from model.structs.catalog import AccessLogsConfig, ExposeConfig
 
 
 class Layer(enum.StrEnum):
@@ -84,6 +84,11 @@ def merge_access_logs(higher: AccessLogsConfig, lower: AccessLogsConfig) -> Any:
     return by_field(higher, replace(lower, json_format="", text_format="") if has_format else lower)
 
 
+def merge_checks(higher: ExposeConfig, lower: ExposeConfig) -> Any:
+    """Like `by_field`, but a layer that exposes checks has only its own paths."""
+    return higher if higher.checks else by_field(higher, lower)
+
+
 def merge_bind_address(higher: Any, lower: Any) -> Any:
     """An empty address inherits a restriction to one address, but is not widened to all."""
     return first_given(higher, lower) if lower in ("0.0.0.0", "::") else first_set(higher, lower)
@@ -112,6 +117,7 @@ PROXY_FIELDS = {
     "envoy_extensions": Row(_PROXY_LAYERS, concatenate),
     "access_logs": Row((PROXY, GLOBAL), merge_access_logs),
 }
+_FIELDS_WITH_OWN_PATHS = PROXY_FIELDS | {"expose": Row(_PROXY_LAYERS, merge_checks)}
 PROXY_CONFIG = {
     "protocol": Row((*_PROXY_LAYERS, DECLARED)),
     "max_inbound_connections": Row(_PROXY_LAYERS),
@@ -127,6 +133,9 @@ PROXY_CONFIG = {
     "connect_timeout_ms": Row((PROXY, GLOBAL)),
     "envoy_gateway_no_default_bind": Row((PROXY, GLOBAL)),
     "envoy_mesh_gateway_no_default_bind": Row((PROXY, GLOBAL)),
+    # A gateway that names its addresses listens at no others.
+    "envoy_gateway_bind_addresses": Row((PROXY, GLOBAL), first_given),
+    "envoy_mesh_gateway_bind_addresses": Row((PROXY, GLOBAL), first_given),
     # An empty address keeps one proxy from opening these listeners, which have no authentication.
     "envoy_prometheus_bind_addr": Row((PROXY, GLOBAL), first_given),
     "envoy_stats_bind_addr": Row((PROXY, GLOBAL), first_given),
@@ -157,11 +166,16 @@ def merge_value(row: Row, values: Mapping[Layer, Any]) -> Any:
     return merged
 
 
-def merge_fields(structs: Mapping[Layer, Struct]) -> dict[str, Any]:
-    """Return the `PROXY_FIELDS`, from structs that have them under these names."""
+def merge_fields(structs: Mapping[Layer, Struct], inherits_paths: bool) -> dict[str, Any]:
+    """Return the `PROXY_FIELDS`, from structs that have them under these names.
+
+    Without `inherits_paths`, a layer that exposes checks gets no paths from below. Releases before 0.9 did that, and
+    exposed paths bypass intentions, so an upgrade must not add any.
+    """
+    rows = PROXY_FIELDS if inherits_paths else _FIELDS_WITH_OWN_PATHS
     return {
         name: merge_value(row, {layer: getattr(struct, name, None) for layer, struct in structs.items()})
-        for name, row in PROXY_FIELDS.items()
+        for name, row in rows.items()
     }
 
 

@@ -34,7 +34,7 @@ PROXY_KEYS = (
     *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING, CONNECT_FROM_LOCALHOST, POD_ADDRESS),
     *("envoy_gateway_bind_tagged_addresses", "envoy_gateway_bind_addresses", "envoy_gateway_no_default_bind"),
     *("envoy_mesh_gateway_bind_tagged_addresses", "envoy_mesh_gateway_bind_addresses"),
-    *("envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),
+    *("mesh_gateway", "envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),
     *(f"envoy_gateway_remote_tcp_keepalive_{what}" for what in ("time", "interval", "probes")),
 )
 """The settings of proxies and gateways, including bootstrap settings."""

@@ -136,6 +136,8 @@ class ServiceConfigResponse(Meta, frozen=True):
     destination: DestinationConfig = DestinationConfig()
     envoy_extensions: Annotated[list[EnvoyExtension] | None, WIRE_OMIT] = None
     expose: ExposeConfig = ExposeConfig()
+    inherits_paths: Annotated[bool, WIRE_OMIT] = False
+    """Whether the feature gate `inherit-exposed-paths` is enabled."""
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     meta: dict[str, str] | None = None
     mode: str = ""

@@ -14,6 +14,7 @@ from model.budget import charge
 from model.catalog_rows import matches_meta
 from model.codec.wire import Wire
 from model.errors import RpcError
+from model.feature_gates import INHERIT_EXPOSED_PATHS
 from model.filter import BAD_FILTER, FilterError, compile_filter
 from model.kinds import PROXY_KINDS, SHARED_KINDS
 from model.namespaces import Stored
@@ -27,6 +28,7 @@ from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.imported_rows import rights_for_peer
 from server.state.catalog_tables import CatalogTables, Instance
+from server.state.feature_gates import gates_index, is_enabled
 from server.state.store import Store
 
 W = TypeVar("W", bound=Wire)
@@ -158,12 +160,15 @@ def with_central_defaults(store: Store, authz: Authorizer, service: NodeService,
     if service.kind not in PROXY_KINDS:
         return service
     lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
-    return with_defaults(service, _resolve_defaults(store, lookup, service), store.namespaces.enabled)
+    defaults = _resolve_defaults(store, lookup, service, is_enabled(store, INHERIT_EXPOSED_PATHS, watch))
+    return with_defaults(service, defaults, store.namespaces.enabled)
 
 
-def _resolve_defaults(store: Store, lookup: Lookup, service: NodeService) -> ServiceConfigResponse:
-    upstreams = upstreams_of(service, store.namespaces.enabled)
-    return resolve_defaults(lookup, defaults_name(service), upstreams, service.proxy.mode, service.namespace)
+def _resolve_defaults(
+    store: Store, lookup: Lookup, service: NodeService, inherits_paths: bool = False
+) -> ServiceConfigResponse:
+    name, upstreams = defaults_name(service), upstreams_of(service, store.namespaces.enabled)
+    return resolve_defaults(lookup, name, upstreams, service.proxy.mode, service.namespace, inherits_paths)
 
 
 def central_defaults_index(store: Store, namespace: Stored, services: Iterable[NodeService]) -> int:
@@ -175,7 +180,7 @@ def central_defaults_index(store: Store, namespace: Stored, services: Iterable[N
         charge(2 * len(proxies))
         for service in {(defaults_name(item), item.proxy.mode, *upstreams_of(item)): item for item in proxies}.values():
             _resolve_defaults(store, lookup, service)
-    return store.config_entries.index_in(*visited)
+    return max(store.config_entries.index_in(*visited), gates_index(store))
 
 
 def rows_with_central_defaults(

@@ -36,6 +36,12 @@ def is_default(store: Store, name: str, watch: Watch | None = None) -> bool:
     return FEATURES[name].is_default or name in (store.metadata.value(NEW_DEFAULTS, watch) or "").split()
 
 
+def gates_index(store: Store) -> int:
+    """Return the index at which an operator has last set a gate; 0 if none has."""
+    row = store.metadata.rows.get(POLICY)
+    return row.modify_index if row is not None else 0
+
+
 def load_policy(store: Store, watch: Watch | None = None) -> dict[str, str]:
     """Return the reasons of the gates that operators have set, by name."""
     policy: dict[str, str] = json.loads(store.metadata.value(POLICY, watch) or "{}")

@@ -65,6 +65,9 @@ for key, values, in_entries in [
     *((f"envoy_{name}_bind_addr", _ADDRESSES, "") for name in ("prometheus", "stats", "ready")),
 ]:
     SAMPLES["proxy config", key] = [Sample(f"Config.{key}", values, in_entries)]
+for key in ("envoy_gateway_bind_addresses", "envoy_mesh_gateway_bind_addresses"):
+    places = [{"lan": {"address": address, "port": 1}} for address in ("127.0.0.2", "127.0.0.3")]
+    SAMPLES["proxy config", key] = [Sample(f"Config.{key}", places, is_consuls=False)]
 SAMPLES["proxy config", "max_request_headers_kb"] = [
     Sample("Config.max_request_headers_kb", _NUMBERS, "MaxRequestHeadersKB", is_consuls=False)
 ]

@@ -20,6 +20,7 @@ from mesh.services import central_defaults
 from mesh.services.upstream_settings import list_requested, to_requested_form
 from model.budget import charge_by_size
 from model.errors import RpcError
+from model.feature_gates import INHERIT_EXPOSED_PATHS
 from model.go.weak_decode import format_errors
 from model.kinds import CHAIN_KINDS, LINKING_KINDS, SHARED_KINDS, EntryKind
 from model.names import EntryKey
@@ -69,6 +70,7 @@ from server.query.registry import read, write
 from server.query.selection import Selection, readable_lookup
 from server.query.writes import confirm_leadership
 from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name, with_hash
+from server.state.feature_gates import gates_index, is_enabled
 from server.state.store import Store
 
 
@@ -241,8 +243,10 @@ def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: 
     authz.require("service", "read", args.name)
     upstreams = list_requested(args, namespace)
     lookup = readable_lookup(entries.lookup(watch, visited), authz, namespace)
-    defaults = central_defaults.resolve_defaults(lookup, args.name, upstreams, args.mode, namespace)
-    return msgspec.structs.replace(to_requested_form(args, defaults), index=entries.index_in(*visited))
+    inherits_paths = is_enabled(context.fsm.store, INHERIT_EXPOSED_PATHS, watch)
+    defaults = central_defaults.resolve_defaults(lookup, args.name, upstreams, args.mode, namespace, inherits_paths)
+    index = max(entries.index_in(*visited), gates_index(context.fsm.store))
+    return msgspec.structs.replace(to_requested_form(args, defaults), index=index)
 
 
 @read("ConfigEntry.List")

@@ -25,7 +25,11 @@ def merge(case: Case) -> dict[str, Any]:
     }
     service = NodeService(kind="connect-proxy", proxy=decode_ignoring_unknown(ConnectProxyConfig, case.proxy))
     defaults = resolve_defaults(
-        lambda kind, name, namespace="": entries.get((kind, name)), case.name, upstreams_of(service), service.proxy.mode
+        lambda kind, name, namespace="": entries.get((kind, name)),
+        case.name,
+        upstreams_of(service),
+        service.proxy.mode,
+        inherits_paths=True,
     )
     proxy = with_defaults(service, defaults).proxy
     extensions = [{"Name": item.name, "Arguments": item.arguments} for item in proxy.envoy_extensions or ()]

@@ -315,3 +315,13 @@ async def test_a_terminating_gateway_trusts_a_peer_only_for_exported_services() 
         SNI: ("east",),
         f"db.default.dc1.internal.{TRUST}": (),
     }
+
+
+async def test_an_override_applies_to_the_calls_of_a_transparent_proxy_to_a_peer() -> None:
+    here = await _imported()
+    overrides = [{"Name": "web", "Peer": peer, "ConnectTimeoutMs": 7000} for peer in ("east", "unknown")]
+    await here.write(
+        Kind="service-defaults", Name="client", Mode="transparent", UpstreamConfig={"Overrides": overrides}
+    )
+    snapshot = await here.compose(await here.sidecar("client"))
+    assert cluster(snapshot, f"web.default.east.external.{TRUST}").connect_timeout == 7

@@ -7,6 +7,7 @@ from model.errors import RpcError
 from model.feature_gates import (
     FEATURES,
     IMPORTS_FOR_WRITERS,
+    INHERIT_EXPOSED_PATHS,
     LOCALIZED_DNS,
     NAMESPACES,
     PEERED_PORTS,
@@ -16,6 +17,7 @@ from model.feature_gates import (
 from model.structs.operator import FeatureGate
 from server.endpoints.operator.feature_gates import is_enabled
 from server.query.context import ServerMember
+from tests.mesh.snapshot.world import World
 from tests.server.endpoints.fake import FakeServer
 
 FIXED = "api-gateway-upstream-routing"
@@ -31,6 +33,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
     assert [row.name for row in gates if not row.effective_enabled] == [
+        INHERIT_EXPOSED_PATHS,
         LOCALIZED_DNS,
         NAMESPACES,
         IMPORTS_FOR_WRITERS,
@@ -87,3 +90,16 @@ async def test_a_blocking_query_returns_when_a_gate_changes() -> None:
     await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
     reply = await server.call("Operator.FeatureGates", min_query_index=index, max_query_time=60 * 10**9)
     assert reply.index > index
+
+
+async def test_an_upgraded_datacenter_exposes_no_further_paths_until_its_gate_is_enabled() -> None:
+    world = World()
+    paths = [{"Path": "/metrics", "ListenerPort": 21500, "LocalPathPort": 80}]
+    await world.write(Kind="proxy-defaults", Name="global", Expose={"Paths": paths})
+    await world.write(Kind="service-defaults", Name="api", Expose={"Checks": True})
+    proxies = await world.sidecar("web", Expose={"Checks": True}), await world.sidecar("api")
+    before = await world.server.call("ConfigEntry.ResolveServiceConfig", name="web")
+    assert [len((await world.compose(proxy)).listeners) for proxy in proxies] == [1, 1]
+    await world.server.call("Operator.FeatureGateSet", name=INHERIT_EXPOSED_PATHS, enabled=True)
+    assert (await world.server.call("ConfigEntry.ResolveServiceConfig", name="web")).index > before.index
+    assert [len((await world.compose(proxy)).listeners) for proxy in proxies] == [2, 2]
