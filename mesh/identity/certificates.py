@@ -96,6 +96,16 @@ def load_certificate(pem: str) -> x509.Certificate:
         raise CertificateError("no PEM-encoded data found") from None
 
 
+def load_certificates(pem: str) -> list[x509.Certificate]:
+    """Read all certificates of a PEM text, at least one. Raises CertificateError."""
+    if len(pem) > MAX_PEM:
+        raise CertificateError("certificate is too large")
+    try:
+        return x509.load_pem_x509_certificates(pem.encode())
+    except ValueError:
+        raise CertificateError("no PEM-encoded data found") from None
+
+
 def to_pem(certificate: x509.Certificate) -> str:
     """Return a certificate as PEM."""
     return certificate.public_bytes(serialization.Encoding.PEM).decode()

@@ -4,6 +4,7 @@ Every change is a command, so a later leader continues from the replicated state
 """
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable, Mapping
@@ -77,6 +78,8 @@ class CertificateAuthority:
         self._last_error: RpcError | None = None
         """The error of the last attempt to create a root."""
         self._current_provider: tuple[tuple[str, str, dict[str, Any] | None], Provider] | None = None
+        self._primary_roots = IndexedCARoots()
+        """In a secondary datacenter, the last roots from the primary one."""
         self.sign_in_primary: SignIntermediate = _primary_unreachable
         """In a secondary datacenter, has the primary sign an intermediate; set by `server.leader.secondary_ca`."""
 
@@ -121,14 +124,20 @@ class CertificateAuthority:
         """Set up the CA, if no earlier leader has. Raises RaftError when leadership is lost meanwhile.
 
         A provider with a remote service is left to `maintain`, as the service may be down. So is a CA that is being
-        changed right now, as the change may be waiting for such a service. In a secondary datacenter `follow_primary`
-        does it.
+        changed right now, as the change may be waiting for such a service, and one with unusable settings, which must
+        not keep the leader from its other tasks. In a secondary datacenter `follow_primary` does it.
         """
         if not self.is_secondary and not self._change_lock.locked():
             async with self._change_lock:
                 config = await self._ensure_config()
                 if config.provider == BUILTIN:
-                    await self._ensure_root(config, self._provider(config))
+                    with contextlib.suppress(RpcError):
+                        await self._ensure_root(config, self._provider(config))
+
+    async def renew_access(self) -> None:
+        """Renew the credentials of the provider in use, if they are due. Raises RpcError."""
+        if self._current_provider is not None:
+            await self._current_provider[1].renew_access()
 
     async def maintain(self) -> None:
         """Run due maintenance; called twice a minute while this server leads. Raises RpcError, RaftError."""
@@ -217,7 +226,10 @@ class CertificateAuthority:
     async def configure(self, new_config: CAConfiguration) -> None:
         """Change the configuration; a different key, root or provider rotates the root. Raises RpcError."""
         async with self._change_lock:
-            old = self._require_configuration()
+            if self._state().config is None and self._primary_roots.trust_domain:
+                old = self.first_config(_cluster_of(self._primary_roots))  # It has not worked so far.
+            else:
+                old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
                 raise RpcError(f'could not initialize provider: unknown CA provider "{new_config.provider}"')
             try:
@@ -255,7 +267,7 @@ class CertificateAuthority:
             await self._install(config, root)
             return
         cross_certificates: tuple[str, ...] = ()
-        if not (config.force_without_cross_signing or parse_config(config.config).disable_cross_signing):
+        if not config.force_without_cross_signing:
             if previous is None or not await previous.activate(active):
                 raise RpcError("the current root cannot sign the next one: change it with ForceWithoutCrossSigning")
             cross_certificates = await previous.cross_sign(root.certificate)
@@ -268,15 +280,16 @@ class CertificateAuthority:
     async def _configure_secondary(
         self, config: CAConfiguration, provider: Provider, previous: Provider | None
     ) -> None:
-        active = self._state().active_root()
-        current, _ = self._state().list_roots()
-        issuer = None if active is None else roots.find_issuer(active)
-        if active is not None and (
-            issuer is None or previous is None or previous.key_location != provider.key_location
-        ):
-            await self._follow_roots(config, current, await self._new_intermediate(provider, active))
+        current = self._state().list_roots()[0] or self._primary_roots.roots or []
+        active = next((root for root in current if root.active), None)
+        if active is None:
+            raise RpcError(NOT_INITIALIZED)
+        is_same_key = previous is not None and previous.key_location == provider.key_location
+        issuer = roots.find_issuer(active) if is_same_key and self._state().active_root() is not None else None
+        if issuer is not None and await provider.activate(active):  # Which also tries the new credentials.
+            await self._follow_roots(config, current, certificates.to_pem(issuer))
         else:
-            await self._follow_roots(config, current, _pem(issuer))
+            await self._follow_roots(config, current, await self._new_intermediate(provider, active))
 
     async def follow_primary(self, reply: IndexedCARoots) -> str:
         """In a secondary datacenter: trust the roots of the primary one, and issue leaves under its active root.
@@ -288,7 +301,7 @@ class CertificateAuthority:
         if active is None or not reply.trust_domain:
             raise RpcError("the primary datacenter has no certificate authority yet")
         async with self._change_lock:
-            cluster = reply.trust_domain.partition(".")[0]
+            self._primary_roots, cluster = reply, _cluster_of(reply)
             config = _with_supported_provider(self._state().config or self.first_config(cluster))
             config = msgspec.structs.replace(config, cluster_id=cluster, modify_index=0)
             try:
@@ -296,8 +309,15 @@ class CertificateAuthority:
             except RpcError:
                 await self._add_roots(reply.roots or [])  # Callers from there may already present their certificates.
                 raise
-            await self._follow_roots(config, reply.roots or [], issuer)
+            await self._follow_roots(config, self._with_former_roots(config, reply.roots or []), issuer)
         return active.id
+
+    def _with_former_roots(self, config: CAConfiguration, primary_roots: list[CARoot]) -> list[CARoot]:
+        """Add this datacenter's roots of another trust domain, for as long as agents may have their certificates."""
+        ids, now = {root.id for root in primary_roots}, time.time()
+        own = [root for root in self._state().list_roots()[0] if root.id not in ids]
+        former = roots.retire_former(own, config.cluster_id, now)
+        return [*primary_roots, *roots.without_expired(former, parse_config(config.config).leaf_ttl / SECOND, now)]
 
     async def _ensure_intermediate(self, active: CARoot, provider: Provider) -> str:
         """Return the intermediate certificate (PEM) that issues leaves under the primary's active root."""
@@ -305,7 +325,7 @@ class CertificateAuthority:
         if own_root is not None and own_root.root_cert == active.root_cert and await provider.activate(own_root):
             issuer = roots.find_issuer(own_root)
             if issuer is not None and not roots.is_renewal_due(issuer, time.time()):
-                return _pem(issuer)
+                return certificates.to_pem(issuer)
         return await self._new_intermediate(provider, active)
 
     async def _add_roots(self, primary_roots: list[CARoot]) -> None:
@@ -409,7 +429,10 @@ class CertificateAuthority:
         provider, root = self._provider(self._require_configuration()), self._state().active_root()
         if root is None or not await provider.activate(root):
             raise self._last_error.prefixed(f"{NOT_INITIALIZED}: ") if self._last_error else RpcError(NOT_INITIALIZED)
-        issuer = roots.find_issuer(root) or certificates.load_certificate(root.root_cert)
+        root_certificate = certificates.load_certificate(root.root_cert)
+        issuer = roots.find_issuer(root) or root_certificate
+        _require_unexpired(root_certificate, "root")
+        _require_unexpired(issuer, "intermediate")
         ttl = min(ttl, issuer.not_valid_after_utc.timestamp() - time.time())
         issued, issuer_pem = await provider.sign_leaf(LeafRequest(request, identity, names, ttl))
         intermediates = [issuer_pem, *(root.intermediate_certs or ())] if issuer_pem else root.intermediate_certs or ()
@@ -472,5 +495,11 @@ async def _primary_unreachable(csr: str) -> str:
     raise RpcError("the primary datacenter has not been reached yet")
 
 
-def _pem(certificate: x509.Certificate | None) -> str:
-    return "" if certificate is None else certificates.to_pem(certificate)
+def _cluster_of(reply: IndexedCARoots) -> str:
+    return reply.trust_domain.partition(".")[0]
+
+
+def _require_unexpired(certificate: x509.Certificate, role: str) -> None:
+    end = certificate.not_valid_after_utc
+    if end.timestamp() <= time.time():
+        raise RpcError(f"{role} expired: certificate expired, expiration date: {end:%Y-%m-%d %H:%M:%S} +0000 UTC")

@@ -47,16 +47,26 @@ class BuiltinProvider:
 
     async def ensure_root(self, active: CARoot | None) -> IssuingRoot:
         """Return the current root, or a new one if the settings require it."""
-        state, settings = self._state().signing_state(), self._settings
-        if active is not None and state is not None:
-            kind = certificates.key_kind(self._load_key(state.private_key))
-            same_kind = bool(settings.private_key) or kind == (settings.key_type, settings.key_bits)
-            same_root = not settings.root_cert or settings.root_cert.strip() == active.root_cert.strip()
-            same_key = not settings.private_key or settings.private_key.strip() == state.private_key.strip()
-            if same_kind and same_root and same_key and not self._withdraws_own_root():
-                await self._rename_state(state, provider_id(settings))
-                return IssuingRoot(active.root_cert)
+        state = self._state().signing_state()
+        if active is not None and state is not None and self._describes(state) and not self._withdraws_own_root():
+            await self._rename_state(state, provider_id(self._settings))
+            return IssuingRoot(active.root_cert)
         return await self._new_root()
+
+    def _describes(self, state: CAConsulProviderState) -> bool:
+        """Return whether the settings ask for the key and the root of a state, in whichever encoding."""
+        if state.intermediate_cert:  # This was a secondary datacenter, and lacks the root's key.
+            return False
+        settings, key = self._settings, self._load_key(state.private_key)
+        load = certificates.load_certificate
+        try:
+            if settings.root_cert and load(settings.root_cert) != load(state.root_cert):
+                return False
+            if settings.private_key:
+                return certificates.load_key(settings.private_key).public_key() == key.public_key()
+        except CertificateError as error:
+            raise RpcError(str(error)) from None
+        return certificates.key_kind(key) == (settings.key_type, settings.key_bits)
 
     def _withdraws_own_root(self) -> bool:
         """Return whether these settings lack a key or a certificate that the stored ones name, as after a leak."""
@@ -93,17 +103,15 @@ class BuiltinProvider:
             else:
                 key = certificates.generate_key(settings.key_type, settings.key_bits)
             if settings.root_cert:
-                certificate = certificates.load_certificate(settings.root_cert)
-                if certificates.key_identifier(certificate) != certificates.key_identifier(key):
+                chain = certificates.load_certificates(settings.root_cert)
+                if certificates.key_identifier(chain[0]) != certificates.key_identifier(key):
                     raise RpcError("the root certificate does not belong to the private key")
             else:
                 ttl, tag = settings.root_ttl / SECOND, secrets.token_hex(4)[:7]
-                certificate = certificates.create_root(
-                    key, self._trust_domain, await self._next_serial(), now, ttl, tag
-                )
+                chain = [certificates.create_root(key, self._trust_domain, await self._next_serial(), now, ttl, tag)]
         except CertificateError as error:
             raise RpcError(str(error)) from None
-        pem = certificates.to_pem(certificate)
+        pem = "".join(map(certificates.to_pem, chain))
         state = CAConsulProviderState(id=provider_id(settings), private_key=certificates.key_pem(key), root_cert=pem)
         await self._put(state)
         return IssuingRoot(pem)
@@ -163,6 +171,11 @@ class BuiltinProvider:
 
     async def cross_sign(self, root: str) -> tuple[str, ...]:
         """Sign another root with the key of the active one."""
+        if self._settings.disable_cross_signing:
+            raise RpcError(
+                "The current CA Provider does not support cross-signing, as it has DisableCrossSigning. "
+                "You can try again with ForceWithoutCrossSigning, but this may cause disruption."
+            )
         state = self._signing_state()
         certificate = certificates.cross_sign(
             certificates.load_certificate(root),

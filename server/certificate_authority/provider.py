@@ -16,7 +16,8 @@ SignIntermediate = Callable[[str], Awaitable[str]]
 class IssuingRoot(NamedTuple):
     """A root under which a provider signs, and the certificates that lead to it from the leaves.
 
-    The first of these issues the leaves; if there are none, the root does. All are PEM.
+    The first of these issues the leaves; if there are none, the root does. All are PEM. The text of an
+    operator's own root may continue with the certificates above it.
     """
 
     certificate: str
@@ -77,7 +78,7 @@ class Provider(Protocol):
         """Return certificates (PEM) that let clients trusting this provider's root also trust another root (PEM)."""
 
     async def renew_access(self) -> None:
-        """Renew the provider's own credentials; called every half minute while this server leads."""
+        """Renew the provider's own credentials; called every second while this server leads."""
 
     async def retire(self, successor: str) -> None:
         """Clean up: a configuration with the provider `successor` has replaced this one."""

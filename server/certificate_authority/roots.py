@@ -33,7 +33,7 @@ def make_row(root: IssuingRoot, provider: str, cluster: str, cross_certificates:
         external_trust_domain=cluster,
         not_before=GoTime.from_unix(certificate.not_valid_before_utc.timestamp()),
         not_after=GoTime.from_unix(certificate.not_valid_after_utc.timestamp()),
-        root_cert=certificates.to_pem(certificate),
+        root_cert=root.certificate,
         intermediate_certs=intermediates or None,
         active=True,
         private_key_type=kind,
@@ -96,6 +96,16 @@ def without_expired(current: Iterable[CARoot], leaf_ttl: float, now: float) -> l
         for row in current
         if row.active or row.rotated_out_at == ZERO_TIME or now < row.rotated_out_at.unix + 2 * leaf_ttl
     ]
+
+
+def retire_former(current: Iterable[CARoot], cluster: str, now: float) -> list[CARoot]:
+    """Return the roots from before a datacenter joined a cluster's trust domain, as rotated out."""
+    rows = []
+    for row in current:
+        if row.external_trust_domain.lower() not in ("", cluster.lower()):
+            rotated_out_at = GoTime.from_unix(now) if row.rotated_out_at == ZERO_TIME else row.rotated_out_at
+            rows.append(msgspec.structs.replace(row, active=False, rotated_out_at=rotated_out_at))
+    return rows
 
 
 def comparable(roots: Iterable[CARoot]) -> list[CARoot]:

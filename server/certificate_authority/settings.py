@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from model.errors import RpcError
-from model.go.durations import HOUR, DurationError, format_duration, parse_duration
+from model.go.durations import HOUR, MINUTE, DurationError, format_duration, parse_duration
 
 MAX_DURATION = (1 << 63) - 1
 """In nanoseconds: about 292 years."""
@@ -26,6 +26,7 @@ class Settings(NamedTuple):
     csr_at_once: int = 0
     """Maximum concurrent signatures; 0 means no limit."""
     disable_cross_signing: bool = False
+    """Whether the built-in provider's root refuses to sign its successor."""
     private_key: str = ""
     root_cert: str = ""
     """An externally supplied key and root certificate (PEM), for the built-in provider."""
@@ -49,7 +50,7 @@ def parse_config(config: Mapping[str, Any] | None) -> Settings:
         if key in settings and settings[key] not in (None, ""):
             times[key] = _parse_duration(name, settings[key])
     try:
-        rate = float(settings.get("csrmaxpersecond", 50))
+        rate = 50.0 if settings.get("csrmaxpersecond") is None else float(settings["csrmaxpersecond"] or 0)
         if not math.isfinite(rate):
             raise ValueError
     except (TypeError, ValueError, OverflowError):
@@ -68,13 +69,21 @@ def parse_config(config: Mapping[str, Any] | None) -> Settings:
         key_bits=bits,
         csr_per_second=rate,
         csr_at_once=max(0, _parse_int("CSRMaxConcurrent", settings.get("csrmaxconcurrent") or 0)),
-        disable_cross_signing=bool(settings.get("disablecrosssigning", False)),
+        disable_cross_signing=_is_true(settings.get("disablecrosssigning")),
         private_key=str(settings.get("privatekey") or ""),
         root_cert=str(settings.get("rootcert") or ""),
         jwt_issuer=str(settings.get("jwtissuer") or ""),
     )
+    if not _is_true(settings.get("skipvalidate")):
+        _check_lifetimes(parsed)
+    elif min(times.values()) < MINUTE:  # Certificates are backdated by as much, and would be due for renewal at once.
+        raise RpcError("LeafCertTTL, IntermediateCertTTL and RootCertTTL must be at least 1m, even with SkipValidate")
     _check(parsed)
     return parsed
+
+
+def _is_true(value: Any) -> bool:
+    return value.lower() in ("1", "t", "true") if isinstance(value, str) else bool(value)
 
 
 def _parse_int(name: str, value: Any) -> int:
@@ -97,7 +106,7 @@ def _parse_duration(name: str, value: Any) -> int:
         raise RpcError(f"error decoding config: 1 error(s) decoding:\n\n* error decoding '{name}': {error}") from None
 
 
-def _check(config: Settings) -> None:
+def _check_lifetimes(config: Settings) -> None:
     if config.leaf_ttl < HOUR:
         raise RpcError("leaf cert TTL must be greater or equal than 1h0m0s")
     if config.leaf_ttl > 8760 * HOUR:
@@ -107,12 +116,15 @@ def _check(config: Settings) -> None:
     if config.intermediate_ttl < 3 * config.leaf_ttl:
         minimum = format_duration(3 * config.leaf_ttl)
         raise RpcError(f"Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={minimum}).")
-    if config.root_ttl <= config.intermediate_ttl:
+    if config.root_ttl < config.intermediate_ttl:
         raise RpcError(
             "root cert TTL is set and is not greater than intermediate cert ttl. "
             f"root cert ttl: {format_duration(config.root_ttl)}, "
             f"intermediate cert ttl: {format_duration(config.intermediate_ttl)}"
         )
+
+
+def _check(config: Settings) -> None:
     if config.key_type not in ("ec", "rsa"):
         raise RpcError("private key type must be either 'ec' or 'rsa'")
     if config.key_type == "ec" and config.key_bits not in (224, 256, 384, 521):

@@ -17,6 +17,8 @@ log = logging.getLogger("lictor.connect.ca")
 PERIOD = 30.0
 MIN_PAUSE, MAX_PAUSE = 1.0, 10.0
 """Seconds between two runs, and until the first retry after a failure; each further failure doubles that."""
+ACCESS_PERIOD = 1.0
+"""Seconds between two checks of the provider's credentials, which may live for less than `PERIOD`."""
 
 
 class CaMaintenance:
@@ -30,13 +32,19 @@ class CaMaintenance:
         if not self._context.connect_enabled:
             return
         backoff, problem = Backoff(MIN_PAUSE, MAX_PAUSE), ""
+        loop = asyncio.get_running_loop()
+        due = loop.time()
         while True:
             try:
-                await self._context.ca.maintain()
+                if loop.time() >= due:
+                    await self._context.ca.maintain()
+                    due = loop.time() + PERIOD
+                else:
+                    await self._context.ca.renew_access()
                 if problem:
                     log.info("the certificate authority has recovered")
                 backoff.reset()
-                pause, problem = PERIOD, ""
+                pause, problem = min(PERIOD, ACCESS_PERIOD), ""
             except (RpcError, RaftError) as error:
                 if str(error) != problem:  # It may last for hours.
                     log.warning("the certificate authority failed, will retry: error=%s", error)

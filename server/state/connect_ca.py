@@ -75,10 +75,10 @@ class ConnectCa:
         if root is None:
             return None
         certificate = root.root_cert.strip()
-        return next(
-            (state for state in self.provider_states if state.private_key and state.root_cert.strip() == certificate),
-            None,
-        )
+        states = [row for row in self.provider_states if row.private_key and row.root_cert.strip() == certificate]
+        # A secondary datacenter that ran Consul also has the states of earlier intermediate certificates.
+        intermediates = [pem.strip() for pem in root.intermediate_certs or ()]
+        return max(states, key=lambda state: state.intermediate_cert.strip() in intermediates, default=None)
 
     def apply(self, index: int, request: CARequest) -> bool | int:
         """Apply a command; return whether it took effect, or the next serial number."""

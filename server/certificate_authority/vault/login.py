@@ -18,13 +18,15 @@ _FILES = {
     "approle": {"role_id_file_path": "role_id", "secret_id_file_path": "secret_id"},
 }
 """By type, the parameters that name a file, and the parameter that the file's contents replace."""
-_USER_IN_PATH = ("userpass", "ldap", "okta", "radius")
-"""Types that have the user name in the path."""
+_WITH_PASSWORD = ("userpass", "ldap", "okta", "radius")
+_IN_PATH = {"oci": "role", **dict.fromkeys(_WITH_PASSWORD, "username")}
+"""By type, the parameter that is part of the path."""
 _REQUIRED = {
     "kubernetes": ("role", "jwt"),
     "jwt": ("role", "jwt"),
     "approle": ("role_id",),
-    **dict.fromkeys(_USER_IN_PATH, ("username", "password")),
+    "oci": ("role",),
+    **dict.fromkeys(_WITH_PASSWORD, ("username", "password")),
 }
 
 
@@ -58,6 +60,6 @@ def login_request(settings: VaultSettings, contents: Mapping[str, str]) -> Vault
         if not body.get(name):
             raise RpcError(f"AuthMethod.Params: the auth method {method.type} needs {name}")
     path = f"auth/{method.mount_path}/login"
-    if method.type in _USER_IN_PATH:
-        path += "/" + quote(str(body.pop("username")), safe="")
+    if method.type in _IN_PATH:
+        path += "/" + quote(str(body.pop(_IN_PATH[method.type])), safe="")
     return VaultRequest("POST", path, body, settings.namespace)

@@ -77,7 +77,7 @@ class Pki:
         }
 
     def ensure_root(self, tag: str) -> Plan[list[x509.Certificate]]:
-        """Return the root engine's certificates, from the one that signs to the self-signed one, which may be the same.
+        """Return the root engine's certificates, from the one that signs to the topmost one, which may be the same.
 
         The engine and the root are created if they do not exist; `tag` then makes its name unique.
         """
@@ -88,10 +88,8 @@ class Pki:
             body = {**self._names("pri", tag), **key, "ttl": _seconds(self._settings.root_ttl)}
             yield from send_checked(self.root_engine.request("POST", "root/generate/internal", body), _NEEDS_POLICY)
             chain = yield from self.root_chain()
-        if not chain or chain[-1].subject != chain[-1].issuer:
-            raise RpcError(
-                f"the PKI engine at {self.root_engine.path} has a certificate without its root: import the whole chain"
-            )
+        if not chain:
+            raise RpcError(f"the PKI engine at {self.root_engine.path} has no certificate")
         return chain
 
     def root_chain(self, active: x509.Certificate | None = None) -> Plan[list[x509.Certificate]]:
@@ -112,6 +110,10 @@ class Pki:
         """Ensure that an engine is mounted whose certificates may live for `ttl` nanoseconds."""
         lease = {"max_lease_ttl": f"{_seconds(ttl)}s"}
         mount = yield engine.mount_request("GET")
+        if mount.status == 403:  # A policy for Consul need not allow that; the engine itself answers if it exists.
+            certificate = yield engine.request("GET", "ca/pem")
+            if certificate.is_ok or certificate.status == 404:
+                mount = certificate
         if mount.is_ok:
             config = mount.data.get("config")
             if isinstance(config, dict) and config.get("max_lease_ttl") == _seconds(ttl):

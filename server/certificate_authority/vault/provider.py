@@ -53,7 +53,7 @@ class VaultProvider:
             or roots.is_renewal_due(current, time.time())
         ):
             current = await self._new_issuer(chain, self._sign)
-        return _to_root(current, chain)
+        return _to_root(current, chain, active)
 
     async def renew_issuer(self, active: CARoot) -> IssuingRoot:
         """Return the same root, or its renewed form, with another intermediate certificate.
@@ -62,12 +62,15 @@ class VaultProvider:
         """
         root = certificates.load_certificate(active.root_cert)
         chain = await self._session.run(self._pki.root_chain(root))
-        if not chain or not has_same_key(chain[-1], root):
+        # Consul's root is the engine's own certificate, even if there are others above it.
+        while chain and not has_same_key(chain[-1], root):
+            chain.pop()
+        if not chain:
             raise RpcError(
                 f"Vault no longer has the mesh's root at {self._pki.root_engine.path} : restore it, or write the CA's "
                 "configuration again to create another one"
             )
-        return _to_root(await self._new_issuer(chain, self._sign), chain)
+        return _to_root(await self._new_issuer(chain, self._sign), chain, active)
 
     async def _sign(self, request: x509.CertificateSigningRequest) -> str:
         return await self._session.run(self._pki.sign_intermediate(request, time.time()))
@@ -135,5 +138,9 @@ class VaultProvider:
         await self._session.revoke_token()
 
 
-def _to_root(issuer: x509.Certificate, chain: Sequence[x509.Certificate]) -> IssuingRoot:
-    return IssuingRoot(certificates.to_pem(chain[-1]), tuple(map(certificates.to_pem, (issuer, *chain[:-1]))))
+def _to_root(issuer: x509.Certificate, chain: Sequence[x509.Certificate], active: CARoot | None) -> IssuingRoot:
+    """Return the root for an issuer: the active one if the chain has it, otherwise the chain's last certificate."""
+    root, below = certificates.to_pem(chain[-1]), chain[:-1]
+    if active is not None and (certificate := certificates.load_certificate(active.root_cert)) in chain:
+        root, below = active.root_cert, chain[: chain.index(certificate)]
+    return IssuingRoot(root, tuple(map(certificates.to_pem, (issuer, *below))))

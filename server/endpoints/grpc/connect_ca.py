@@ -1,7 +1,7 @@
 """The mesh's certificate authority for clients without an agent: its roots, and signing."""
 
 from model.codec.protobuf import TIMESTAMP, Message
-from model.errors import RpcError
+from model.errors import ConnectDisabled, RpcError
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CARoot, CASignRequest, IndexedCARoots, IssuedCert
@@ -33,6 +33,8 @@ def connect_ca_calls(context: Context) -> dict[str, Method]:
     """Return the methods by name."""
 
     def watch_roots(_: Empty, watch: Watch) -> IndexedCARoots:
+        if not context.connect_enabled:
+            raise ConnectDisabled()
         return roots(context, DCSpecificRequest(), watch)
 
     async def sign(request: CASignRequest, call: Call) -> IssuedCert:

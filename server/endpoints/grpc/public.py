@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from eventloop.backoff import pause_before_retry
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.codec.protobuf import Message
 from model.errors import ACLNotFound, NoLeader, RpcError
 from model.store.watches import Watch
@@ -73,7 +74,7 @@ def require_token(context: Context, token: str) -> Callable[[Authorizer], None]:
     """Return a check that any token passes, whatever its permissions."""
 
     def check(_: Authorizer) -> None:
-        if context.acl.settings.enabled and not token:
+        if context.acl.settings.enabled and token in ("", ANONYMOUS_SECRET):
             raise CallError(Code.UNAUTHENTICATED, NO_TOKEN)
 
     return check

@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
-from model.errors import ConnectDisabled, RpcError
+from model.errors import RpcError
 from model.namespaces import stored
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -25,7 +25,7 @@ def roots(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Ind
         active_root_id=active.id if active else "",
         trust_domain=context.ca.trust_domain,
         roots=[msgspec.structs.replace(row, signing_key="", signing_cert="") for row in rows],
-        index=index,
+        index=max(index, ca.config.modify_index if ca.config else 0),
     )
 
 
@@ -33,10 +33,8 @@ def roots(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Ind
 def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CAConfiguration:
     """Return the configuration, without the secrets of an external provider."""
     authorizer(context, args).require("operator", "write")
-    config = context.fsm.store.connect_ca.config
-    if config is None:
-        raise ConnectDisabled()
-    return redact_config(config)
+    # A secondary datacenter stores the agent's settings only with its first intermediate certificate.
+    return redact_config(context.fsm.store.connect_ca.config or context.ca.first_config(""))
 
 
 @write("ConnectCA.ConfigurationSet")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import msgspec
 import pytest
 from cryptography import x509
 
@@ -12,7 +13,7 @@ from mesh.naming import CaIdentity, ServiceIdentity
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration, CARequest
-from server.certificate_authority import authority
+from server.certificate_authority import authority, roots
 from server.certificate_authority.roots import RENEW_AT, is_renewal_due
 from tests.server.certificate_authority.mesh_server import MeshServer, chain, is_trusted
 
@@ -139,3 +140,45 @@ async def test_only_the_primary_signs_intermediates_and_only_for_its_domain() ->
     wanted = certificates.create_request(key, CaIdentity(primary.ca.trust_domain))
     with pytest.raises(RpcError, match="only the primary datacenter"):
         await secondary.call("ConnectCA.SignIntermediate", csr=wanted)
+
+
+@pytest.mark.parametrize("identifier", ["00", "zz"])
+async def test_the_key_of_an_earlier_intermediate_certificate_does_not_sign(
+    identifier: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, secondary = await federation()
+    await secondary.follow()
+    (state,) = secondary.store.connect_ca.provider_states.rows()
+    from_consul = msgspec.structs.replace(state, id=identifier)
+    for op, row in (("set-provider-state", from_consul), ("delete-provider-state", state)):
+        await secondary.raft.propose(encode_command(CommandType.CONNECT_CA, CARequest(op=op, provider_state=row)))
+    monkeypatch.setattr(roots, "is_renewal_due", lambda certificate, now: True)
+    await secondary.follow()
+    assert certificates.to_pem(chain(await secondary.leaf())[1]) != state.intermediate_cert
+
+
+async def test_roots_of_a_former_trust_domain_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+    primary, secondary = await federation()
+    await secondary.follow()
+    before = secondary.root()
+    secondary.forward_to = primary = MeshServer()
+    primary.ca.initial_config = {"ClusterID": "another"}
+    await primary.ca.initialize()
+    await secondary.follow()
+    known = {root.root_cert: root.active for root in secondary.store.connect_ca.roots}
+    assert known == {certificates.to_pem(before): False, certificates.to_pem(primary.root()): True}
+    later = time.time() + 2 * 72 * 3600 + 60
+    monkeypatch.setattr(time, "time", lambda: later)
+    await secondary.follow()
+    assert len(secondary.store.connect_ca.roots) == 1
+
+
+async def test_a_promoted_datacenter_gets_a_root_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authority, "PROPAGATION_DELAY", 0.0)
+    primary, secondary = await federation()
+    await secondary.follow()
+    secondary.datacenter = "dc1"
+    secondary.lead_anew()
+    await secondary.ca.configure(CAConfiguration(provider="consul", config={"LeafCertTTL": "24h"}))
+    assert secondary.root() != primary.root()
+    assert is_trusted(await secondary.leaf(), secondary.root())

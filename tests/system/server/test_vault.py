@@ -16,9 +16,11 @@ from cryptography.hazmat.primitives import hashes
 
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity, account_uri
+from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.structs.connect import CAConfiguration
+from model.structs.connect import CAConfiguration, CARequest
 from server.certificate_authority import authority, roots
+from server.certificate_authority.provider import IssuingRoot
 from server.certificate_authority.vault import session
 from server.certificate_authority.vault.settings import read_settings
 from tests.server.acl.login.counterparts import counterpart
@@ -120,15 +122,15 @@ async def test_a_leaf_carries_only_what_is_allowed_whatever_is_requested(vault: 
     assert certificates.load_certificate(issued.cert_pem).not_valid_after_utc.timestamp() == issued.valid_before.unix
 
 
-async def test_a_root_of_the_operators_own_pki_is_used_and_left_alone(vault: Vault) -> None:
-    """Its engine has an intermediate certificate: the root itself is nowhere in Vault."""
+def mount_below_own_pki(vault: Vault, name: str) -> tuple[x509.Certificate, x509.Certificate]:
+    """Mount the engines; return the intermediate certificate in the root's, and a root that is nowhere in Vault."""
     key, now = certificates.generate_key(), time.time() - 3600
     corporate = certificates.create_root(key, "corp.consul", 1, now, 1e8, "x")
     lease = {"config": {"max_lease_ttl": "87600h"}}
-    for path in ("c-root", "c-dc1"):
+    for path in (f"{name}-root", f"{name}-dc1"):
         vault.ask("POST", f"sys/mounts/{path}", {"type": "pki", **lease})
     body = {"common_name": "Mesh", "key_type": "ec", "key_bits": 256}
-    csr = vault.ask("POST", "c-root/intermediate/generate/internal", body)["data"]["csr"]
+    csr = vault.ask("POST", f"{name}-root/intermediate/generate/internal", body)["data"]["csr"]
     request = x509.load_pem_x509_csr(csr.encode())
     signed = (
         x509.CertificateBuilder(corporate.subject, request.subject, request.public_key(), 2)
@@ -138,7 +140,30 @@ async def test_a_root_of_the_operators_own_pki_is_used_and_left_alone(vault: Vau
         .sign(key, hashes.SHA256())
     )
     bundle = certificates.to_pem(signed) + certificates.to_pem(corporate)
-    vault.ask("POST", "c-root/intermediate/set-signed", {"certificate": bundle})
+    vault.ask("POST", f"{name}-root/intermediate/set-signed", {"certificate": bundle})
+    return signed, corporate
+
+
+async def test_the_root_that_consul_chose_is_kept(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
+    signed, corporate = mount_below_own_pki(vault, "kept")
+    server, token = await primary(), vault.token(managed_by_vault("kept"))
+    await server.ca.configure(configuration(vault, "kept", Token=token))
+    bundle = certificates.to_pem(signed) + certificates.to_pem(corporate)
+    issuer = certificates.to_pem(chain(await server.leaf())[1])
+    row = roots.make_row(IssuingRoot(bundle, (issuer,)), "vault", server.ca.trust_domain.partition(".")[0])
+    request = CARequest(op="set-roots", index=server.store.connect_ca.list_roots()[1], roots=[row])
+    await server.raft.propose(encode_command(CommandType.CONNECT_CA, request))
+    server.lead_anew()
+    await server.ca.configure(configuration(vault, "kept", Token=token, LeafCertTTL="24h"))
+    monkeypatch.setattr(roots, "RENEW_AT", 0.0)
+    await server.ca.maintain()
+    assert [root.root_cert for root in server.store.connect_ca.roots] == [bundle]
+    leaf = await server.leaf()
+    assert is_trusted(leaf, signed) and certificates.to_pem(chain(leaf)[1]) != issuer
+
+
+async def test_a_root_of_the_operators_own_pki_is_used_and_left_alone(vault: Vault) -> None:
+    _, corporate = mount_below_own_pki(vault, "c")
     server = await primary()
     await server.ca.configure(configuration(vault, "c", Token=vault.token(managed_by_vault("c"))))
     assert server.root() == corporate

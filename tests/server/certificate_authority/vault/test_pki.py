@@ -58,18 +58,16 @@ def test_a_root_that_exists_is_only_read() -> None:
     )
 
 
-def test_an_intermediate_certificate_without_its_root_is_refused() -> None:
+def test_an_intermediate_certificate_without_its_root_is_the_root() -> None:
     request, _ = certificates.load_request(certificates.create_request(certificates.generate_key(), AUTHORITY))
     alone = certificates.create_intermediate(request, ROOT, KEY, AUTHORITY, 2, 1.8e9, 1e8)
     answer = VaultResponse(200, {"ca_chain": certificates.to_pem(alone)})
-    with pytest.raises(RpcError, match="import the whole chain"):
-        carry_out(pki().ensure_root("tag"), {"GET r/cert/ca_chain": answer})
+    assert carry_out(pki().ensure_root("tag"), {"GET r/cert/ca_chain": answer})[0] == [alone]
 
 
 def test_a_missing_permission_is_named() -> None:
-    answers: dict[str, VaultResponse | list[VaultResponse]] = {
-        "GET sys/mounts/i": VaultResponse(403, errors=("1 error occurred:\n\t* permission denied\n\n",))
-    }
+    refused = VaultResponse(403, errors=("1 error occurred:\n\t* permission denied\n\n",))
+    answers: dict[str, VaultResponse | list[VaultResponse]] = {"GET sys/mounts/i": refused, "GET i/ca/pem": refused}
     with pytest.raises(RpcError, match=r"refused GET sys/mounts/i with 403: .* permission denied; the token's"):
         carry_out(pki().request_intermediate(), answers)
 

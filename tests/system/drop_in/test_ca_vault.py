@@ -1,0 +1,139 @@
+"""Vault as the CA: narrow policies, short-lived tokens, and engines that operators have set up."""
+
+import uuid
+
+import pytest
+from cryptography import x509
+
+from mesh.identity import certificates
+from tests.support.services.vault import ROOT_TOKEN, running_vault
+
+CONFIGURATION = "connect/ca/configuration"
+TOKEN_RULES = """
+path "auth/token/renew-self" { capabilities = ["update"] }
+path "auth/token/lookup-self" { capabilities = ["read"] }
+"""
+
+
+@pytest.fixture(scope="module")
+def vault(tmp_path_factory):
+    with running_vault(tmp_path_factory.mktemp("vault")) as vault:
+        yield vault
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    server = shared_lab.start_server()
+    server.until(lambda: find_root(server))
+    return server
+
+
+def find_root(server):
+    return next((root for root in server.get("connect/ca/roots")["Roots"] if root["Active"]), None)
+
+
+def new_path():
+    return f"pki-{uuid.uuid4()}"
+
+
+def mount(vault):
+    path = new_path()
+    vault.ask("POST", f"sys/mounts/{path}", {"type": "pki", "config": {"max_lease_ttl": "20000h"}})
+    return path
+
+
+def mount_root(vault):
+    path = mount(vault)
+    vault.ask("POST", f"{path}/root/generate/internal", {"common_name": path, "key_type": "ec", "ttl": "20000h"})
+    return path
+
+
+def configure(server, vault, root, intermediate, token=ROOT_TOKEN):
+    settings = {"Address": vault.address, "CAFile": str(vault.ca_file), "Token": token}
+    settings |= {"RootPKIPath": root, "IntermediatePKIPath": intermediate}
+    return server.send("PUT", CONFIGURATION, {"Provider": "vault", "Config": settings})
+
+
+def use(server, vault, root, intermediate, token=ROOT_TOKEN):
+    if server.get(CONFIGURATION)["Provider"] == "vault":
+        server.put(CONFIGURATION, {"Provider": "consul", "Config": {}, "ForceWithoutCrossSigning": True})
+    response = configure(server, vault, root, intermediate, token)
+    assert response.status == 200, response.text
+
+
+def issue(server):
+    leaf = server.until(lambda: server.get(f"agent/connect/ca/leaf/{uuid.uuid4()}"))
+    return x509.load_pem_x509_certificates(leaf["CertPEM"].encode())
+
+
+def test_existing_engines_need_no_permission_for_mounts(server, vault):
+    root, intermediate = mount_root(vault), mount(vault)
+    rules = f"""{TOKEN_RULES}
+    path "{root}/root/sign-intermediate" {{ capabilities = ["update"] }}
+    path "{intermediate}/*" {{ capabilities = ["create", "read", "update", "delete", "list"] }}
+    """
+    use(server, vault, root, intermediate, vault.token(rules))
+    assert issue(server)
+
+
+def test_new_engines_need_no_permission_to_read_mounts(lab, vault):
+    server, root, intermediate = lab.start_server(), new_path(), new_path()
+    rules = TOKEN_RULES + "".join(
+        f"""
+        path "sys/mounts/{path}" {{ capabilities = ["create", "update"] }}
+        path "{path}/*" {{ capabilities = ["create", "read", "update", "delete", "list"] }}
+        """
+        for path in (root, intermediate)
+    )
+    server.until(lambda: find_root(server))
+    use(server, vault, root, intermediate, vault.token(rules))
+    assert issue(server)
+
+
+def test_a_token_of_a_few_seconds_is_renewed(server, vault):
+    token = vault.token('path "*" { capabilities = ["create", "read", "update", "delete", "sudo"] }', period="12s")
+    use(server, vault, mount_root(vault), new_path(), token)
+    first = vault.ask("GET", "auth/token/lookup-self", token=token)["data"]["creation_time"]
+
+    def has_outlived_its_period():
+        return vault.ask("GET", "auth/token/lookup-self", token=token)["data"]["last_renewal_time"] > first + 12
+
+    server.until(has_outlived_its_period, 40)
+    assert issue(server)
+
+
+def test_an_intermediate_without_its_root_can_be_the_root(server, vault):
+    company, root = mount_root(vault), mount(vault)
+    request = vault.ask("POST", f"{root}/intermediate/generate/internal", {"common_name": "mesh", "key_type": "ec"})
+    signed = vault.ask("POST", f"{company}/root/sign-intermediate", {"csr": request["data"]["csr"], "ttl": "19000h"})
+    pem = signed["data"]["certificate"]
+    vault.ask("POST", f"{root}/intermediate/set-signed", {"certificate": pem})
+    use(server, vault, root, new_path())
+    assert find_root(server)["RootCert"].strip() == pem.strip()
+    leaf, *others = issue(server)
+    (issuer,) = (other for other in others if certificates.is_issued_by(leaf, other))
+    assert certificates.is_issued_by(issuer, certificates.load_certificate(pem))
+
+
+def test_a_secondary_datacenter_refuses_a_wrong_token(shared_lab, server, vault):
+    wan = [server.address("serf_wan")]
+    secondary = shared_lab.start_server(datacenter="dc2", primary_datacenter="dc1", retry_join_wan=wan)
+    secondary.until(lambda: find_root(secondary))
+    root, intermediate = new_path(), new_path()
+    use(secondary, vault, root, intermediate)
+    assert configure(secondary, vault, root, intermediate, "wrong").status == 500
+    assert issue(secondary)
+
+
+def test_a_secondary_datacenter_that_starts_with_a_wrong_token_can_be_corrected(shared_lab, server, vault):
+    root, intermediate = new_path(), new_path()
+    settings = {"address": vault.address, "ca_file": str(vault.ca_file), "token": "wrong"}
+    settings |= {"root_pki_path": root, "intermediate_pki_path": intermediate}
+    secondary = shared_lab.start_server(
+        datacenter="dc3",
+        primary_datacenter="dc1",
+        retry_join_wan=[server.address("serf_wan")],
+        connect={"ca_provider": "vault", "ca_config": settings},
+    )
+    secondary.until(lambda: configure(secondary, vault, root, intermediate).status == 200)
+    assert issue(secondary)
