@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from model.codec.wire import Wire
-from model.errors import ForwardingInterrupted, NoLeader, RpcError
+from model.errors import ForwardingInterrupted, NoLeader, RpcError, TooManyReads
 from model.structs.base import Query
 
 W = TypeVar("W", bound=Wire)
@@ -64,8 +64,8 @@ class Router:
 
 
 def is_retryable(error: Exception, is_read: bool) -> bool:
-    """Return whether to retry a failed call: yes while there is no leader, and for reads whose connection broke."""
-    if isinstance(error, (NoLeader, ConnectionRefusedError)):
+    """Return whether to retry a failed call: one that was not served, or a read whose connection broke."""
+    if isinstance(error, (NoLeader, TooManyReads, ConnectionRefusedError)):
         return True  # Nothing was done.
     return is_read and isinstance(error, (ConnectionError, ForwardingInterrupted))
 
@@ -76,7 +76,8 @@ def reset_index(args: W, error: Exception) -> W:
     After a lost connection the server may have a different state, for instance after losing its disk. An index
     of the old state means nothing there, and could make a read block although everything has changed.
     """
-    state_may_differ = isinstance(error, (ConnectionError, RpcError)) and not isinstance(error, NoLeader)
+    was_refused = isinstance(error, (NoLeader, TooManyReads))
+    state_may_differ = isinstance(error, (ConnectionError, RpcError)) and not was_refused
     if state_may_differ and isinstance(args, Query) and args.min_query_index:
         return msgspec.structs.replace(args, min_query_index=0)
     return args

@@ -1,8 +1,8 @@
 """Cluster bootstrap: `bootstrap_expect` servers have found each other, and none of them is in a cluster.
 
 No server begins before every other server that the pool shows alive has confirmed that: two new servers beside an old
-one would otherwise elect a leader with an empty log, and accept writes. The one with the lowest ID writes the first
-configuration and requests the others' votes; those get everything else from it.
+one would otherwise elect a leader with an empty log, and accept writes. Of those with that setting, the one with the
+lowest ID writes the first configuration and requests the others' votes; those get everything else from it.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ def find_mismatch(servers: Iterable[ServerInfo], expect: int) -> str:
     for info in servers:
         if info.bootstrap and expect > 1:
             return f"member {info.name} has bootstrap mode, disabling our expect mode"
-        if info.expect != expect and not (expect == 1 and info.bootstrap):
+        if info.expect not in (0, expect) and not (expect == 1 and info.bootstrap):
             return f"member {info.name} expects {info.expect} servers, this server expects {expect}"
     return ""
 
@@ -130,9 +130,10 @@ class Bootstrap:
                 if reason := find_mismatch(voters, self._expect):
                     self._warn_once(reason)
                     return
+            founders = [info.id for info in voters if info.expect or info.bootstrap]
             if reason := find_obstacle(voters, reports):
                 self._warn_once(reason)
-            elif min(reports) == self._raft.id and self._raft.is_new:
+            elif min(founders, default="") == self._raft.id and self._raft.is_new:
                 await self._bootstrap(voters, reports)
                 return
             await asyncio.sleep(backoff.next_delay())

@@ -31,8 +31,11 @@ _BURST_SECONDS = 10
 _LONGEST_WAIT = 60
 """Maximum retry delay that is sent to clients, in seconds."""
 _EXCEEDED = METRICS.counter("rpc.rate_limit.exceeded")
-_EXEMPT_PREFIXES = ("Status.", "Membership.Report")
-"""The methods with which a server's status is found out, and the one on which agents without gossip depend."""
+_EXEMPT_PREFIXES = (
+    *("Status.", "Membership.Report"),
+    *("Operator.Autopilot", "Operator.Raft", "Operator.ServerHealth", "Operator.TransferLeader"),
+)
+"""The methods for a server's status, for agents without gossip, and for repairing an overloaded cluster."""
 
 
 HasAccess = Callable[[str], bool]

@@ -91,8 +91,9 @@ class WanPool:
     # Members
 
     def servers(self) -> list[ServerInfo]:
-        """Return the servers of all datacenters, sorted by name."""
-        return [info for member in self.gossip.members() if (info := parse_server(member)) is not None]
+        """Return the servers of all datacenters that have not left, sorted by name."""
+        members = (member for member in self.gossip.members() if member.status is not Status.LEFT)
+        return [info for member in members if (info := parse_server(member)) is not None]
 
     def datacenters(self) -> list[str]:
         """Return the known datacenters, nearest first; those of unknown distance last."""

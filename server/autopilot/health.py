@@ -127,6 +127,7 @@ class Autopilot:
     def state(self, leader_id: str, meta_of: Callable[[str], dict[str, str] | None]) -> AutopilotState:
         """Return the reply of Operator.AutopilotState; `meta_of` returns a node's metadata by its name."""
         node_types, plan = _node_types(self.observations), self.plan
+        by_rank = sorted(self.observations, key=lambda row: (row.server.id != leader_id, not row.healthy))
         servers = {
             observation.server.id: AutopilotServerState(
                 server=AutopilotServer(
@@ -152,7 +153,7 @@ class Autopilot:
             healthy=self.all_healthy,
             failure_tolerance=failure_tolerance(self._observations.values()),
             leader=leader_id,
-            voters=[observation.server.id for observation in self._observations.values() if observation.server.voter],
+            voters=[row.server.id for row in by_rank if row.server.voter],
             servers=servers,
             upgrade=AutopilotUpgrade(
                 servers=sorted(plan.upgraded), status=plan.upgrade_status, target_version=plan.target_version

@@ -237,6 +237,14 @@ class Reconciler:
                 self._excluded.add(server.id)
                 log.warning("a server lacks %s and cannot take part in Raft, upgrade it: name=%s", feature, server.name)
             return
+        if current is None and server.bootstrap and (rival := await self._find_other_bootstrapped(server)):
+            log.error(
+                "Two nodes are in bootstrap mode. Only one node should be in bootstrap mode, not adding Raft peer: "
+                "node_to_add=%s other=%s",
+                server.name,
+                rival,
+            )
+            return
         is_invited = current is None and self._context.join_offer is not None
         if is_invited and await query_removal(self._context, self._raft.id, [server.address]):
             return  # This server stops in a moment, and must not overwrite the log of its successors.
@@ -257,6 +265,14 @@ class Reconciler:
             await self._add(Server(server.id, server.address, is_voter))
         except ConfigurationError as error:
             log.info("cannot add a server to Raft yet: name=%s error=%s", server.name, error)
+
+    async def _find_other_bootstrapped(self, server: ServerInfo) -> str:
+        """Return the name of another live server in bootstrap mode, or "". Each has begun a log of its own."""
+        for member in await self._context.lan_members():
+            other = parse_server(member)
+            if other is not None and other.bootstrap and other.status is Status.ALIVE and other.name != server.name:
+                return other.name
+        return ""
 
     def _find_missing_feature(self, server: ServerInfo) -> str:
         """Return a feature in use that a server's release lacks, or ""."""

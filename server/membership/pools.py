@@ -168,7 +168,8 @@ class GossipPools:
         for pool in self.lan_pools.values():
             is_member |= pool.force_leave(name, prune)
         if self.wan is not None:
-            self.wan.gossip.force_leave(f"{name}.{self.datacenter}", prune)
+            suffix = f".{self.datacenter}"
+            is_member |= self.wan.gossip.force_leave(name.removesuffix(suffix) + suffix, prune)
         return is_member
 
     async def save_members(self) -> None:

@@ -1,0 +1,89 @@
+"""How servers form a cluster, which datacenters they list, and which calls their rate limits spare."""
+
+import signal
+
+import pytest
+
+from tests.support.process import free_ports
+
+LEFT, FAILED = 3, 4
+
+
+def launch_server(lab, **settings):
+    ports = dict(zip(("serf_wan", "grpc", "grpc_tls"), free_ports(3), strict=True))
+    return lab.launch(server=True, ports=ports, **settings)
+
+
+def test_two_bootstrapped_servers_keep_their_own_clusters(lab):
+    servers = [lab.start_server(), lab.start_server()]
+    for server in servers:
+        server.put("kv/owner", server.settings["node_name"].encode())
+    servers[0].put(f"agent/join/{servers[1].address('serf_lan')}")
+    for server in servers:
+        server.until(lambda server=server: len(server.get("catalog/nodes")) == 2)
+        assert server.get("status/peers") == [server.address("server")]
+        assert server.send("GET", "kv/owner?raw").text == server.settings["node_name"]
+
+
+def test_a_server_without_bootstrap_expect_counts_for_the_others(lab):
+    first = launch_server(lab, node_id="00000000-0000-4000-8000-000000000001")
+    others = [launch_server(lab, bootstrap_expect=3, retry_join=[first.address("serf_lan")]) for _ in range(2)]
+    for server in (first, *others):
+        server.until(lambda server=server: server.get("status/leader") and len(server.get("status/peers")) == 3)
+    state = first.until(lambda: (state := first.get("operator/autopilot/state"))["Voters"] and state)
+    assert state["Voters"][0] == state["Leader"]
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_a_datacenter_that_has_left_is_not_listed(lab, is_forced):
+    timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1, "gossip_interval": "100ms"}
+    server = lab.start_server(gossip_wan=timing)
+    other = lab.start_server(datacenter="dc2", retry_join_wan=[server.address("serf_wan")], gossip_wan=timing)
+    server.until(lambda: server.get("catalog/datacenters") == ["dc1", "dc2"])
+
+    def statuses():
+        return {member["Status"] for member in server.get("agent/members?wan=1")}
+
+    if is_forced:
+        other.stop(signal.SIGKILL)
+        server.until(lambda: len(statuses()) == 2)
+        server.put("agent/force-leave/node2.dc2?wan=1")
+    else:
+        other.put("agent/leave")
+    server.until(lambda: LEFT in statuses())
+    assert server.get("catalog/datacenters") == ["dc1"]
+    assert [row["Datacenter"] for row in server.get("coordinate/datacenters")] == ["dc1"]
+
+
+def test_request_limits_spare_operators(lab):
+    server = lab.start_server()
+    server.reload(limits={"request_limits": {"mode": "enforcing", "read_rate": 0, "write_rate": 0}})
+    server.until(lambda: server.send("GET", "kv/a").status == 429)
+    assert server.send("PUT", "kv/a", b"1").status == 503
+    for path in ("raft/configuration", "autopilot/configuration", "autopilot/health", "autopilot/state"):
+        server.until(lambda path=path: server.get(f"operator/{path}"), 10)
+    server.put("operator/autopilot/configuration", server.get("operator/autopilot/configuration"))
+    assert "was not found" in server.send("DELETE", "operator/raft/peer?id=unknown").text
+
+
+def test_a_client_waits_for_the_read_limit(lab):
+    server = lab.start_server()
+    client = lab.start_client(server)
+    server.reload(limits={"request_limits": {"mode": "enforcing", "read_rate": 5, "write_rate": 5}})
+    server.until(lambda: any(server.send("GET", "kv/a").status == 429 for _ in range(100)))
+    assert [client.send("GET", "kv/a").status for _ in range(8)] == [404] * 8
+
+
+def test_force_leave_knows_a_server_by_its_name_in_the_wan_pool(lab):
+    timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1}
+    server = lab.start_server(gossip_wan=timing)
+    other = launch_server(lab, retry_join=[server.address("serf_lan")], gossip_wan=timing)
+
+    def status():
+        return {member["Name"]: member["Status"] for member in server.get("agent/members?wan=1")}.get("node2.dc1")
+
+    server.until(status)
+    other.stop(signal.SIGKILL)
+    server.until(lambda: status() in (LEFT, FAILED))
+    server.put("agent/force-leave/node2.dc1")
+    server.until(lambda: status() == LEFT)
