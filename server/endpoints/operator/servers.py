@@ -55,6 +55,9 @@ async def _remove_server(context: Context, args: RaftRemovePeerRequest, server_i
     authorizer(context, args).require("operator", "write")
     if server_id not in {server.id for server in context.raft.servers}:
         raise NotAMember.with_text(f"{label} {NotAMember.TEXT}")
+    if server_id == _leader_id(context) and sum(server.voter for server in context.raft.servers) > 1:
+        await context.raft.transfer_leadership()
+        raise NotLeader()  # The call goes to the next leader; this one would step down before it could reply.
     await context.raft.remove_server(server_id)
     return Empty()
 

@@ -34,6 +34,17 @@ def test_a_server_without_bootstrap_expect_counts_for_the_others(lab):
     assert state["Voters"][0] == state["Leader"]
 
 
+def test_the_leader_can_be_removed(lab):
+    servers = [launch_server(lab, bootstrap_expect=3)]
+    servers += [launch_server(lab, bootstrap_expect=3, retry_join=[servers[0].address("serf_lan")]) for _ in range(2)]
+    for server in servers:
+        server.ready()
+    leader = servers[0].until(lambda: servers[0].get("status/leader"))
+    follower = next(server for server in servers if server.address("server") != leader)
+    follower.call("DELETE", f"operator/raft/peer?address={leader}")
+    follower.until(lambda: follower.get("status/leader") not in ("", leader))
+
+
 @pytest.mark.parametrize("is_forced", [False, True])
 def test_a_datacenter_that_has_left_is_not_listed(lab, is_forced):
     timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1, "gossip_interval": "100ms"}
