@@ -78,8 +78,6 @@ class CertificateAuthority:
         self._last_error: RpcError | None = None
         """The error of the last attempt to create a root."""
         self._current_provider: tuple[tuple[str, str, dict[str, Any] | None], Provider] | None = None
-        self._primary_roots = IndexedCARoots()
-        """In a secondary datacenter, the last roots from the primary one."""
         self.sign_in_primary: SignIntermediate = _primary_unreachable
         """In a secondary datacenter, has the primary sign an intermediate; set by `server.leader.secondary_ca`."""
 
@@ -226,10 +224,7 @@ class CertificateAuthority:
     async def configure(self, new_config: CAConfiguration) -> None:
         """Change the configuration; a different key, root or provider rotates the root. Raises RpcError."""
         async with self._change_lock:
-            if self._state().config is None and self._primary_roots.trust_domain:
-                old = self.first_config(_cluster_of(self._primary_roots))  # It has not worked so far.
-            else:
-                old = self._require_configuration()
+            old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
                 raise RpcError(f'could not initialize provider: unknown CA provider "{new_config.provider}"')
             try:
@@ -280,16 +275,15 @@ class CertificateAuthority:
     async def _configure_secondary(
         self, config: CAConfiguration, provider: Provider, previous: Provider | None
     ) -> None:
-        current = self._state().list_roots()[0] or self._primary_roots.roots or []
-        active = next((root for root in current if root.active), None)
-        if active is None:
-            raise RpcError(NOT_INITIALIZED)
-        is_same_key = previous is not None and previous.key_location == provider.key_location
-        issuer = roots.find_issuer(active) if is_same_key and self._state().active_root() is not None else None
-        if issuer is not None and await provider.activate(active):  # Which also tries the new credentials.
-            await self._follow_roots(config, current, certificates.to_pem(issuer))
-        else:
+        active = self._state().active_root()
+        current, _ = self._state().list_roots()
+        issuer = None if active is None else roots.find_issuer(active)
+        has_same_key = issuer is not None and previous is not None and previous.key_location == provider.key_location
+        # Activating also tries the new credentials.
+        if active is not None and not (has_same_key and await provider.activate(active)):
             await self._follow_roots(config, current, await self._new_intermediate(provider, active))
+        else:
+            await self._follow_roots(config, current, _pem(issuer))
 
     async def follow_primary(self, reply: IndexedCARoots) -> str:
         """In a secondary datacenter: trust the roots of the primary one, and issue leaves under its active root.
@@ -301,7 +295,7 @@ class CertificateAuthority:
         if active is None or not reply.trust_domain:
             raise RpcError("the primary datacenter has no certificate authority yet")
         async with self._change_lock:
-            self._primary_roots, cluster = reply, _cluster_of(reply)
+            cluster = reply.trust_domain.partition(".")[0]
             config = _with_supported_provider(self._state().config or self.first_config(cluster))
             config = msgspec.structs.replace(config, cluster_id=cluster, modify_index=0)
             try:
@@ -325,7 +319,7 @@ class CertificateAuthority:
         if own_root is not None and own_root.root_cert == active.root_cert and await provider.activate(own_root):
             issuer = roots.find_issuer(own_root)
             if issuer is not None and not roots.is_renewal_due(issuer, time.time()):
-                return certificates.to_pem(issuer)
+                return _pem(issuer)
         return await self._new_intermediate(provider, active)
 
     async def _add_roots(self, primary_roots: list[CARoot]) -> None:
@@ -495,8 +489,8 @@ async def _primary_unreachable(csr: str) -> str:
     raise RpcError("the primary datacenter has not been reached yet")
 
 
-def _cluster_of(reply: IndexedCARoots) -> str:
-    return reply.trust_domain.partition(".")[0]
+def _pem(certificate: x509.Certificate | None) -> str:
+    return "" if certificate is None else certificates.to_pem(certificate)
 
 
 def _require_unexpired(certificate: x509.Certificate, role: str) -> None:

@@ -123,17 +123,3 @@ def test_a_secondary_datacenter_refuses_a_wrong_token(shared_lab, server, vault)
     use(secondary, vault, root, intermediate)
     assert configure(secondary, vault, root, intermediate, "wrong").status == 500
     assert issue(secondary)
-
-
-def test_a_secondary_datacenter_that_starts_with_a_wrong_token_can_be_corrected(shared_lab, server, vault):
-    root, intermediate = new_path(), new_path()
-    settings = {"address": vault.address, "ca_file": str(vault.ca_file), "token": "wrong"}
-    settings |= {"root_pki_path": root, "intermediate_pki_path": intermediate}
-    secondary = shared_lab.start_server(
-        datacenter="dc3",
-        primary_datacenter="dc1",
-        retry_join_wan=[server.address("serf_wan")],
-        connect={"ca_provider": "vault", "ca_config": settings},
-    )
-    secondary.until(lambda: configure(secondary, vault, root, intermediate).status == 200)
-    assert issue(secondary)
