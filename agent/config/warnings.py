@@ -235,7 +235,7 @@ def _find_invalid_ca(config: Config) -> list[str]:
     try:
         parse_config(config.ca_config)
     except RpcError as error:
-        return [f"a new cluster cannot start with this connect.ca_config: {error}"]
+        return [f"the CA of a new cluster cannot start with this connect.ca_config: {error}"]
     return []
 
 

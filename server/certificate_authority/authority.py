@@ -389,7 +389,7 @@ class CertificateAuthority:
             raise RpcError(f"SPIFFE ID is not in the expected format: {unquote(identity.uri)}")
         check(identity)
         self._store().namespaces.require_writable(namespace)
-        self._limits.acquire_rate(settings.csr_per_second)  # Only now: unauthorized callers must not use up the limit.
+        await self._limits.acquire_rate(settings.csr_per_second)  # Unauthorized callers must not use up the limit.
         names = self._certificate_names(request, identity)
         if account_uri := naming.token_account_uri(account):
             names = [x509.UniformResourceIdentifier(account_uri), *names]

@@ -9,6 +9,8 @@ from model.errors import TooManySignatures
 
 WAIT_TIMEOUT = 5.0
 """Seconds for which a request waits for a free slot."""
+MAX_DELAY = 0.5
+"""Seconds by which a request is delayed for the rate limit, before it is refused."""
 
 
 class SigningLimits:
@@ -20,7 +22,7 @@ class SigningLimits:
         self._signing = 0
         self._slot_released = asyncio.Condition()
 
-    def acquire_rate(self, per_second: float) -> None:
+    async def acquire_rate(self, per_second: float) -> None:
         """Use one signature of the rate limit; 0 is no limit. Raises RpcError when it is exceeded."""
         if per_second <= 0:
             return
@@ -28,9 +30,12 @@ class SigningLimits:
         burst = max(per_second, 1.0)
         self._tokens = min(burst, self._tokens + (now - self._refilled_at) * per_second) if self._refilled_at else burst
         self._refilled_at = now
-        if self._tokens < 1:
+        delay = (1 - self._tokens) / per_second
+        if delay > MAX_DELAY:
             raise TooManySignatures()
         self._tokens -= 1
+        if delay > 0:
+            await asyncio.sleep(delay)
 
     @contextlib.asynccontextmanager
     async def slot(self, max_concurrent: int) -> AsyncIterator[None]:

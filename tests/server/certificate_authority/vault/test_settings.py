@@ -87,6 +87,7 @@ def settings(kind: str, **params: str) -> VaultSettings:
         ("jwt", {"role": "r", "jwt": "x.y.z"}, {}, "", {"role": "r", "jwt": "x.y.z"}),
         ("approle", {"role_id": "r", "secret_id_file_path": "/s"}, {"secret_id": "/s"}, "", None),
         ("userpass", {"username": "a/b", "password": "p"}, {}, "/a%2Fb", {"password": "p"}),
+        ("oci", {"role": "r", "request_headers": "h"}, {}, "/r", {"request_headers": "h"}),
         ("github", {"token": "t"}, {}, "", {"token": "t"}),
     ],
 )

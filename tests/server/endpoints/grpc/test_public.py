@@ -13,8 +13,9 @@ from model.structs.acl import ACLToken
 from rpc.grpc.server import Call, Handler, Method
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import EMPTY, call_error
+from server.endpoints.grpc.connect_ca import connect_ca_calls
 from server.endpoints.grpc.login import MAX_LOGINS, SERVICE, login_calls
-from server.endpoints.grpc.public import read_settled, stream
+from server.endpoints.grpc.public import read_settled, require_token, stream
 from server.query.authorizer import ALLOW_ALL, Authorizer
 from server.query.context import Context
 from server.request_limits import RequestLimits
@@ -166,3 +167,18 @@ async def test_a_login_names_its_namespace_once_there_are_namespaces() -> None:
         await until_async(lambda caller=caller: caller.status is not None)  # type: ignore[misc]
         statuses.append(caller.status)
     assert named == ["", "shop"] and statuses == [Code.OK, Code.OK, Code.INVALID_ARGUMENT]
+
+
+async def test_roots_are_not_watched_without_the_mesh() -> None:
+    methods = connect_ca_calls(fake_context(connect_enabled=False))
+    call = FakeCall()
+    call.ask(methods["/hashicorp.consul.connectca.ConnectCAService/WatchRoots"])
+    await until_async(lambda: call.status)
+    assert (call.status, call.sent) == (Code.FAILED_PRECONDITION, [])
+
+
+def test_the_anonymous_token_is_no_token() -> None:
+    context = fake_context()
+    context.acl.settings.enabled = True
+    with pytest.raises(CallError, match="must be provided"):
+        require_token(context, "anonymous")(ALLOW_ALL)
