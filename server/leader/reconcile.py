@@ -27,7 +27,7 @@ from model.membership import SEGMENT_KEY, format_notes
 from model.names import NodeName
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
-from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
+from model.structs.catalog_rpc import DCSpecificRequest, DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
 from server.endpoints.acl.removals import is_removed, query_removal
 from server.endpoints.membership.calls import find_servers_with_other_segments
@@ -245,6 +245,9 @@ class Reconciler:
                 rival,
             )
             return
+        if current is None and len(raft_servers) == 1 and await self._is_leader(server):  # As with `-dev` on both.
+            log.error("a server leads a cluster of its own, not adding Raft peer: name=%s", server.name)
+            return
         is_invited = current is None and self._context.join_offer is not None
         if is_invited and await query_removal(self._context, self._raft.id, [server.address]):
             return  # This server stops in a moment, and must not overwrite the log of its successors.
@@ -273,6 +276,15 @@ class Reconciler:
             if other is not None and other.bootstrap and other.status is Status.ALIVE and other.name != server.name:
                 return other.name
         return ""
+
+    async def _is_leader(self, server: ServerInfo) -> bool:
+        """Return whether a server reports itself as the leader."""
+        try:
+            async with asyncio.timeout(STATS_TIMEOUT):
+                leader = await self._context.forward("Status.Leader", DCSpecificRequest(), server.address)
+        except (RpcError, OSError, TimeoutError):
+            return False
+        return bool(leader == server.address)
 
     def _find_missing_feature(self, server: ServerInfo) -> str:
         """Return a feature in use that a server's release lacks, or ""."""

@@ -9,14 +9,18 @@ from tests.support.process import free_ports
 LEFT, FAILED = 3, 4
 
 
-def launch_server(lab, **settings):
+def launch_server(lab, *flags, **settings):
     ports = dict(zip(("serf_wan", "grpc", "grpc_tls"), free_ports(3), strict=True))
-    return lab.launch(server=True, ports=ports, **settings)
+    return lab.launch(*flags, server=True, ports=ports, **settings)
 
 
-def test_two_bootstrapped_servers_keep_their_own_clusters(lab):
-    servers = [lab.start_server(), lab.start_server()]
+@pytest.mark.parametrize("flag", ["-bootstrap", "-dev"])
+def test_two_bootstrapped_servers_keep_their_own_clusters(lab, flag, request):
+    if flag == "-dev":
+        request.getfixturevalue("lictor_only")  # One of Consul's loses its state.
+    servers = [launch_server(lab, flag), launch_server(lab, flag)]
     for server in servers:
+        server.ready()
         server.put("kv/owner", server.settings["node_name"].encode())
     servers[0].put(f"agent/join/{servers[1].address('serf_lan')}")
     for server in servers:
