@@ -4,6 +4,7 @@ Every change is a command, so a later leader continues from the replicated state
 """
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable, Mapping
@@ -121,14 +122,20 @@ class CertificateAuthority:
         """Set up the CA, if no earlier leader has. Raises RaftError when leadership is lost meanwhile.
 
         A provider with a remote service is left to `maintain`, as the service may be down. So is a CA that is being
-        changed right now, as the change may be waiting for such a service. In a secondary datacenter `follow_primary`
-        does it.
+        changed right now, as the change may be waiting for such a service, and one with unusable settings, which must
+        not keep the leader from its other tasks. In a secondary datacenter `follow_primary` does it.
         """
         if not self.is_secondary and not self._change_lock.locked():
             async with self._change_lock:
                 config = await self._ensure_config()
                 if config.provider == BUILTIN:
-                    await self._ensure_root(config, self._provider(config))
+                    with contextlib.suppress(RpcError):
+                        await self._ensure_root(config, self._provider(config))
+
+    async def renew_access(self) -> None:
+        """Renew the credentials of the provider in use, if they are due. Raises RpcError."""
+        if self._current_provider is not None:
+            await self._current_provider[1].renew_access()
 
     async def maintain(self) -> None:
         """Run due maintenance; called twice a minute while this server leads. Raises RpcError, RaftError."""
@@ -255,7 +262,7 @@ class CertificateAuthority:
             await self._install(config, root)
             return
         cross_certificates: tuple[str, ...] = ()
-        if not (config.force_without_cross_signing or parse_config(config.config).disable_cross_signing):
+        if not config.force_without_cross_signing:
             if previous is None or not await previous.activate(active):
                 raise RpcError("the current root cannot sign the next one: change it with ForceWithoutCrossSigning")
             cross_certificates = await previous.cross_sign(root.certificate)
@@ -271,9 +278,9 @@ class CertificateAuthority:
         active = self._state().active_root()
         current, _ = self._state().list_roots()
         issuer = None if active is None else roots.find_issuer(active)
-        if active is not None and (
-            issuer is None or previous is None or previous.key_location != provider.key_location
-        ):
+        has_same_key = issuer is not None and previous is not None and previous.key_location == provider.key_location
+        # Activating also tries the new credentials.
+        if active is not None and not (has_same_key and await provider.activate(active)):
             await self._follow_roots(config, current, await self._new_intermediate(provider, active))
         else:
             await self._follow_roots(config, current, _pem(issuer))
@@ -296,8 +303,15 @@ class CertificateAuthority:
             except RpcError:
                 await self._add_roots(reply.roots or [])  # Callers from there may already present their certificates.
                 raise
-            await self._follow_roots(config, reply.roots or [], issuer)
+            await self._follow_roots(config, self._with_former_roots(config, reply.roots or []), issuer)
         return active.id
+
+    def _with_former_roots(self, config: CAConfiguration, primary_roots: list[CARoot]) -> list[CARoot]:
+        """Add this datacenter's roots of another trust domain, for as long as agents may have their certificates."""
+        ids, now = {root.id for root in primary_roots}, time.time()
+        own = [root for root in self._state().list_roots()[0] if root.id not in ids]
+        former = roots.retire_former(own, config.cluster_id, now)
+        return [*primary_roots, *roots.without_expired(former, parse_config(config.config).leaf_ttl / SECOND, now)]
 
     async def _ensure_intermediate(self, active: CARoot, provider: Provider) -> str:
         """Return the intermediate certificate (PEM) that issues leaves under the primary's active root."""
@@ -375,7 +389,7 @@ class CertificateAuthority:
             raise RpcError(f"SPIFFE ID is not in the expected format: {unquote(identity.uri)}")
         check(identity)
         self._store().namespaces.require_writable(namespace)
-        self._limits.acquire_rate(settings.csr_per_second)  # Only now: unauthorized callers must not use up the limit.
+        await self._limits.acquire_rate(settings.csr_per_second)  # Unauthorized callers must not use up the limit.
         names = self._certificate_names(request, identity)
         if account_uri := naming.token_account_uri(account):
             names = [x509.UniformResourceIdentifier(account_uri), *names]
@@ -409,7 +423,10 @@ class CertificateAuthority:
         provider, root = self._provider(self._require_configuration()), self._state().active_root()
         if root is None or not await provider.activate(root):
             raise self._last_error.prefixed(f"{NOT_INITIALIZED}: ") if self._last_error else RpcError(NOT_INITIALIZED)
-        issuer = roots.find_issuer(root) or certificates.load_certificate(root.root_cert)
+        root_certificate = certificates.load_certificate(root.root_cert)
+        issuer = roots.find_issuer(root) or root_certificate
+        _require_unexpired(root_certificate, "root")
+        _require_unexpired(issuer, "intermediate")
         ttl = min(ttl, issuer.not_valid_after_utc.timestamp() - time.time())
         issued, issuer_pem = await provider.sign_leaf(LeafRequest(request, identity, names, ttl))
         intermediates = [issuer_pem, *(root.intermediate_certs or ())] if issuer_pem else root.intermediate_certs or ()
@@ -474,3 +491,9 @@ async def _primary_unreachable(csr: str) -> str:
 
 def _pem(certificate: x509.Certificate | None) -> str:
     return "" if certificate is None else certificates.to_pem(certificate)
+
+
+def _require_unexpired(certificate: x509.Certificate, role: str) -> None:
+    end = certificate.not_valid_after_utc
+    if end.timestamp() <= time.time():
+        raise RpcError(f"{role} expired: certificate expired, expiration date: {end:%Y-%m-%d %H:%M:%S} +0000 UTC")
