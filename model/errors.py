@@ -147,6 +147,12 @@ class NoPathToDatacenter(KnownError):
     TEXT = "No path to datacenter"
 
 
+class DatacenterUnreachable(NoPathToDatacenter):
+    """The datacenter exists, but all of its servers have failed."""
+
+    TEXT = "No path to datacenter: Remote DC has no server currently reachable"
+
+
 class UnknownMethod(KnownError):
     """The server's release does not have the method."""
 

@@ -19,6 +19,7 @@ from agent.dns.records import valid_ttl
 from agent.dns.rotation import Endpoint, Rotation, find_rotation, in_datacenter, value_of
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, A, Labels, Question, Record, Reply, labels_of, text_of
 from model.errors import (
+    DatacenterUnreachable,
     InvalidNamespace,
     NoPathToDatacenter,
     PermissionDenied,
@@ -157,7 +158,8 @@ class Resolver:
             self._sources.add(_UNWATCHED)
             log.warning("cannot answer a DNS query: name=%s error=%s", question.text, error.text)
             forwarded = None
-            is_unknown = isinstance(error, NoPathToDatacenter | SamenessGroupNotFound)
+            is_outage = isinstance(error, DatacenterUnreachable)  # Resolvers would cache NXDOMAIN.
+            is_unknown = isinstance(error, NoPathToDatacenter | SamenessGroupNotFound) and not is_outage
             reply.answers, reply.additional, reply.authority = [], [], []
             reply.rcode = wire.NXDOMAIN if is_unknown else wire.SERVFAIL
             if is_unknown:

@@ -14,11 +14,13 @@ from model.codec.wire import Wire
 from model.errors import (
     FORWARDED,
     ConnectDisabled,
+    DatacenterUnreachable,
     NamespaceNotFound,
     NamespacesDisabled,
     NoLeader,
     NoPathToDatacenter,
     RpcError,
+    TooManyWrites,
     UnknownMethod,
     WriteFailed,
 )
@@ -214,6 +216,8 @@ async def _forward_to_datacenter(
             raise RpcError(f"{FORWARDED}{error}") from None
     if last_error is not None:
         raise RpcError(f"{FORWARDED}{last_error}")
+    if datacenter.lower() in (name.lower() for name in context.datacenters()):
+        raise DatacenterUnreachable()
     raise NoPathToDatacenter()
 
 
@@ -262,6 +266,7 @@ async def _run_on_leader(
     deadline = time.monotonic() + context.limits.hold_timeout
     while True:
         raft = context.raft
+        refusal: RpcError | None = None
         if can_serve_reads(context):
             started = time.perf_counter()
             try:
@@ -291,6 +296,8 @@ async def _run_on_leader(
         elif (leader := raft.leader) is not None and leader.address:
             try:
                 return await context.forward(method, args, leader.address, ForwardingInfo(True, *passed[1:]))
+            except TooManyWrites as error:
+                refusal = error.prefixed(FORWARDED)  # Nothing was proposed, and the leader's limit refills.
             except RpcError as error:
                 if not isinstance(error, NoLeader):
                     raise error.prefixed(FORWARDED) from None
@@ -300,7 +307,7 @@ async def _run_on_leader(
                 if method not in READS:
                     raise RpcError(f"{FORWARDED}{error}") from None
         if (time_left := deadline - time.monotonic()) <= 0:
-            raise NoLeader()
+            raise refusal or NoLeader()
         await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)
 
 

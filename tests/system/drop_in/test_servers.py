@@ -2,6 +2,7 @@
 
 import signal
 
+import dnslib
 import pytest
 
 from tests.support.process import free_ports
@@ -102,3 +103,24 @@ def test_force_leave_knows_a_server_by_its_name_in_the_wan_pool(lab):
     server.until(lambda: status() in (LEFT, FAILED))
     server.put("agent/force-leave/node2.dc1")
     server.until(lambda: status() == LEFT)
+
+
+def test_a_follower_waits_for_the_write_limit(lab):
+    server = lab.start_server()
+    follower = launch_server(lab, retry_join=[server.address("serf_lan")])
+    follower.ready()
+    server.reload(limits={"request_limits": {"mode": "enforcing", "read_rate": 500, "write_rate": 5}})
+    server.until(lambda: any(server.send("PUT", "kv/a", b"1").status == 503 for _ in range(100)))
+    assert [follower.send("PUT", "kv/a", b"1").status for _ in range(8)] == [200] * 8
+
+
+def test_dns_reports_a_failed_datacenter_as_a_failure(lab):
+    timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1}
+    server = lab.start_server(gossip_wan=timing)
+    other = lab.start_server(datacenter="dc2", retry_join_wan=[server.address("serf_wan")], gossip_wan=timing)
+    server.until(lambda: server.get("catalog/datacenters") == ["dc1", "dc2"])
+    other.stop(signal.SIGKILL)
+    server.until(lambda: FAILED in {member["Status"] for member in server.get("agent/members?wan=1")})
+    for datacenter, code in (("dc2", dnslib.RCODE.SERVFAIL), ("dc9", dnslib.RCODE.NXDOMAIN)):
+        query = dnslib.DNSRecord.question(f"consul.service.{datacenter}.consul")
+        assert dnslib.DNSRecord.parse(query.send("127.0.0.1", server.ports["dns"], timeout=60)).header.rcode == code
