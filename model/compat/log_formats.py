@@ -24,6 +24,8 @@ class LogFormat(IntEnum):
     """Namespaces, and documents with denials that an older leader would recompile into weaker rules."""
     RELEASE_0_8 = 7
     """The fields that `model.compat.newer_fields` lists for it."""
+    RELEASE_0_9 = 8
+    """Operators and literals in the templates of prepared queries."""
 
 
 CURRENT_FORMAT = max(LogFormat)

@@ -2,7 +2,7 @@
 string.
 
 A string is parsed once; the caller interprets names and calls. `$${` stands for a literal `${`.
-HIL's arithmetic and conditions are not supported: Consul's templates do not need them.
+Operators and conditions are in `hil_expressions`.
 """
 
 import re

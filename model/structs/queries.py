@@ -73,6 +73,8 @@ class PreparedQueryRequest(Wire, frozen=True):
     """Arguments of `PreparedQuery.Apply`."""
 
     datacenter: str = ""
+    has_expressions: Annotated[bool, WIRE_OMIT] = False
+    """In the log: the template has operators or literals, and the leader has validated them."""
     op: str = ""
     query: PreparedQuery | None = None
     token: Annotated[str, HIDDEN] = ""

@@ -207,7 +207,7 @@ class CatalogTables:
         rows = [self.instances.get(key), *self._instances_with_capitals.find(key)]
         return next((row.service.id for row in rows if row is not None), service_id)
 
-    # Only commands from Consul's log need these two indexes, so they are made at their first use.
+    # The writes of agents do not need these two indexes, so they are made at their first use.
 
     @cached_property
     def _checks_with_capitals(self) -> SecondaryIndex[CheckKey, HealthCheck]:

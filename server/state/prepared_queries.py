@@ -43,13 +43,13 @@ class Queries:
         if request.query is None:
             raise RpcError("missing prepared query")
         if request.op in ("create", "update"):
-            self.put(index, request.query)
+            self.put(index, request.query, request.has_expressions)
         elif request.op == "delete":
             self.delete(index, request.query.id)
         else:
             raise RpcError(f"Invalid PreparedQuery operation '{request.op}'")
 
-    def put(self, index: int, query: PreparedQuery) -> None:
+    def put(self, index: int, query: PreparedQuery, has_expressions: bool = False) -> None:
         """Write a query. Raises RpcError when its session is gone, its name is taken or its template is invalid."""
         old = self.rows.get(query.id)
         if query.session and not self._session_exists(query.session):
@@ -63,7 +63,7 @@ class Queries:
         elif is_template and any(row.template.type and not row.name and row.id != query.id for row in self.rows):
             raise RpcError("a query template with an empty name already exists")
         if is_template:
-            query_templates.validate(query)
+            query_templates.validate(query, has_expressions)
         created = old.create_index if old else index
         self.rows.put(msgspec.structs.replace(query, create_index=created, modify_index=index))
         self._mark_changed(index, query.id)

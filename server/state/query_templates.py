@@ -4,86 +4,42 @@ Source: the public description of prepared query templates: `${name.full}`, `${n
 `${match(N)}` for the groups of the template's regular expression, `${agent.segment}`; `$${` stands for a plain `${`.
 """
 
-import functools
 from collections.abc import Callable
-from typing import NamedTuple
 
 import msgspec
 
+from model.budget import charge
 from model.errors import RpcError
 from model.go.regexp import Regexp, RegexpError, compile_regexp
 from model.parsers import hil
+from model.parsers.hil_expressions import Evaluator
 from model.structs.queries import PreparedQuery, ServiceQuery
 
 PREFIX_MATCH = "name_prefix_match"
-MAX_CACHED_LENGTH = 512
-"""Parsed pieces are only cached for strings up to this length, which bounds the cache."""
+MAX_SOURCE_LENGTH = 8 << 10
+"""Maximum total length of the strings with `${` in a template that has operators or literals."""
 MAX_RENDERED_LENGTH = 64 << 10
 """Maximum length of a string once its variables are replaced."""
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 
 
-class TemplateVariables(NamedTuple):
-    """The values of a template's variables."""
-
-    full: str
-    prefix: str
-    segment: str
-    groups: tuple[str, ...]
-
-    def value(self, variable: str) -> str:
-        """Return the value of a variable."""
-        if variable == "agent.segment":
-            return self.segment
-        return {"full": self.full, "prefix": self.prefix}.get(
-            variable.removeprefix("name."), self.full[len(self.prefix) :]
-        )
-
-    def group(self, number: int) -> str:
-        """Return a group of the match; "" when there is none."""
-        return self.groups[number] if 0 <= number < len(self.groups) else ""
-
-
-Piece = Callable[[TemplateVariables], str]
-
-
-def _parse(text: str, field: str) -> tuple[Piece, ...]:
-    """Parse a string into pieces, cached if it is short. Raises RpcError naming `field`."""
-    return _parse_cached(text, field) if len(text) <= MAX_CACHED_LENGTH else _parse_uncached(text, field)
-
-
-@functools.lru_cache(maxsize=4096)
-def _parse_cached(text: str, field: str) -> tuple[Piece, ...]:
-    return _parse_uncached(text, field)
-
-
-def _parse_uncached(text: str, field: str) -> tuple[Piece, ...]:
+def _check_plain(text: str, field: str) -> str:
+    """Return a string. Raises RpcError if it has other expressions than a variable, or `match` of a number."""
     try:
         parts = hil.parse_template(text)
     except hil.HilError as error:
         raise RpcError(f"Bad format '{text}' in {field}: {error}") from None
-    return tuple(
-        _literal(part.text) if isinstance(part, hil.Literal) else _expression(text, part, field) for part in parts
-    )
-
-
-def _literal(text: str) -> Piece:
-    return lambda names: text
-
-
-def _expression(text: str, expression: hil.Expression, field: str) -> Piece:
-    message = f"Bad evaluation for '{text}' in {field}: 1:{expression.column}"
-    name = expression.name
-    if expression.is_call:
-        if name != "match":
-            raise RpcError(f"{message}: unknown function called: {name}")
-        if expression.argument is None:
+    for part in parts:
+        if isinstance(part, hil.Literal):
+            continue
+        message = f"Bad evaluation for '{text}' in {field}: 1:{part.column}"
+        if part.is_call and part.name != "match":
+            raise RpcError(f"{message}: unknown function called: {part.name}")
+        if part.is_call and part.argument is None:
             raise RpcError(f"{message}: match: argument 1 is missing")
-        number = expression.argument
-        return lambda names: names.group(number)
-    if name not in _VARIABLES:
-        raise RpcError(f"{message}: unknown variable accessed: {name}")
-    return lambda names: names.value(name)
+        if not part.is_call and part.name not in _VARIABLES:
+            raise RpcError(f"{message}: unknown variable accessed: {part.name}")
+    return text
 
 
 def _compile_regexp(pattern: str) -> Regexp:
@@ -93,28 +49,39 @@ def _compile_regexp(pattern: str) -> Regexp:
         raise RpcError(f"Bad Regexp: {error}") from None
 
 
-def validate(query: PreparedQuery) -> None:
-    """Raise RpcError unless the template of a query can be rendered."""
+def validate(query: PreparedQuery, has_expressions: bool = False) -> None:
+    """Raise RpcError for an invalid template. With `has_expressions`, its strings were validated before the log."""
     try:
         if query.template.type != PREFIX_MATCH:
             raise RpcError(f"Bad Template.Type '{query.template.type}'")
         if query.template.regexp:
             _compile_regexp(query.template.regexp)
-        _map_strings(query.service, "Service", lambda text, field: text if _parse(text, field) else "")
+        if not has_expressions:
+            _map_strings(query.service, "Service", _check_plain)
     except RpcError as error:
         raise error.prefixed("failed compiling template: ") from None
 
 
-def _join(pieces: tuple[Piece, ...], names: TemplateVariables, field: str) -> str:
-    """Join the values of pieces. Raises RpcError when the result is very long: a name can occur in it many times."""
-    parts = []
-    left = MAX_RENDERED_LENGTH
-    for piece in pieces:
-        parts.append(piece(names))
-        left -= len(parts[-1])
-        if left < 0:
-            raise RpcError(f"failed rendering template: {field} would be longer than {MAX_RENDERED_LENGTH} characters")
-    return "".join(parts)
+def check_expressions(query: PreparedQuery) -> bool:
+    """Return whether a template has operators or literals. Raises RpcError if these cannot be evaluated."""
+    length, has_expressions = 0, False
+
+    def inspect(text: str, field: str) -> str:
+        nonlocal length, has_expressions
+        length += len(text) if "${" in text else 0
+        try:
+            hil.parse_template(text)
+        except hil.HilError:
+            has_expressions = has_expressions or "}" in text
+        return text
+
+    if query.template.type:
+        _map_strings(query.service, "Service", inspect)
+    if has_expressions:
+        if length > MAX_SOURCE_LENGTH:
+            raise RpcError(f"Service: the strings with expressions have more than {MAX_SOURCE_LENGTH} characters")
+        render(query, query.name, "")
+    return has_expressions
 
 
 def render(query: PreparedQuery, name: str, segment: str) -> PreparedQuery:
@@ -122,10 +89,21 @@ def render(query: PreparedQuery, name: str, segment: str) -> PreparedQuery:
     groups: tuple[str, ...] = ()
     if query.template.regexp:
         groups = _compile_regexp(query.template.regexp).groups(name)
-    names = TemplateVariables(name, name[: len(query.name)], segment, groups)
-    service = _map_strings(query.service, "Service", lambda text, field: _join(_parse(text, field), names, field))
-    if query.template.remove_empty_tags and service.tags is not None:
-        service = msgspec.structs.replace(service, tags=[tag for tag in service.tags if tag])
+    variables = dict(zip(_VARIABLES, (name, query.name, name[len(query.name) :], segment), strict=True))
+    functions = {"match": lambda number: groups[number] if 0 <= number < len(groups) else ""}
+
+    def evaluate(text: str, field: str) -> str:
+        if "$" not in text:
+            return text
+        charge(len(text) / 4)
+        try:
+            return Evaluator(text, variables, functions, MAX_RENDERED_LENGTH).evaluate()
+        except hil.HilError as error:
+            raise RpcError(f"failed rendering template: {field}: {error}") from None
+
+    service = _map_strings(query.service, "Service", evaluate)
+    if query.template.remove_empty_tags:
+        service = msgspec.structs.replace(service, tags=[tag for tag in service.tags or () if tag])
     return msgspec.structs.replace(query, service=service)
 
 

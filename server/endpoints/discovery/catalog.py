@@ -37,11 +37,13 @@ from server.endpoints.discovery.catalog_rights import (
 )
 from server.endpoints.discovery.registration import (
     check_metadata,
+    keep_node_spelling,
     modifies_node,
     place_registration,
     plan_new_id,
     prepare_registration,
 )
+from server.endpoints.discovery.spellings import Spellings
 from server.endpoints.kv.session_checks import require_known_check
 from server.endpoints.mesh.gateways import connect_instances, services_behind
 from server.query.authorizer import Authorizer, authorizer, scope
@@ -82,6 +84,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
         context.wait_until_reconciled()
     )  # Otherwise an early agent would create a node without serfHealth, which sessions need.
     store = context.fsm.store
+    request = Spellings(store.catalog).resolve_registration(keep_node_spelling(store, request))
     if request.service is not None:
         require_service_write(store, authz, args.node, request.service)
     if modifies_node(store.catalog.node(args.node), request):
@@ -107,6 +110,7 @@ async def deregister(context: Context, args: DeregisterRequest) -> Empty:
     if args.peer_name:
         raise RpcError("cannot deregister requests with PeerName in them")
     store = context.fsm.store
+    args = Spellings(store.catalog).resolve_deregistration(args, namespace)
     if not args.service_id:
         namespace = store.catalog.namespace_of_check(args.node, args.check_id, namespace)
     request = msgspec.structs.replace(args, namespace=namespace, token="")
@@ -178,7 +182,8 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
             lambda visible, hidden: reply(dict(visible), hidden),
             hides_name=may_hide_services(catalog, authz),
         )
-    instances, index = catalog.all_instances(watch)
+    instances = catalog.all_instances()[0]
+    index = max(catalog.service_names(watch)[1], catalog.list_nodes(watch)[1])  # Checks do not affect the result.
 
     def may_see(row: Instance) -> bool:
         # Node filters apply only to nodes that the token may read.

@@ -9,6 +9,7 @@ from mesh.services.metadata import pairs_problem
 from model.acl.authorizer import Access
 from model.catalog_rows import matches_meta
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.errors import MalformedId, PermissionDenied, QueryNotFound, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
@@ -29,6 +30,7 @@ from model.structs.queries import (
     PreparedQuerySpecificRequest,
     ServiceQuery,
 )
+from server.compat.older_servers import require_current_servers
 from server.endpoints.discovery.failover import execute_failover
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.discovery.sameness import expand_query, lacks_groups_and_namespaces, require_members
@@ -39,6 +41,7 @@ from server.query.imported_rows import rights_for_peer
 from server.query.registry import follow_up, read, write
 from server.query.selection import sort_by_distance
 from server.query.writes import propose, serialize_writes
+from server.state.query_templates import check_expressions
 from server.state.store import Store
 
 REDACTED = "<hidden>"
@@ -74,6 +77,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             authz.require("query", "write", old.name)
         elif _is_foreign(context, authz, old, "write"):
             raise PermissionDenied()
+    has_expressions = False
     if args.op in ("create", "update"):
         if query.name or query.template.type:
             authz.require("query", "write", query.name)
@@ -81,13 +85,15 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             _check_group(context.fsm.store, query.service)
             _check_definition(query)
             query = _assign_namespace(context, args, query)
+            if has_expressions := check_expressions(query):
+                require_current_servers(context, "templates with operators or literals", LogFormat.RELEASE_0_9)
         except RpcError as error:
             raise error.prefixed("Invalid prepared query: ") from None
     elif args.op != "delete":
         raise RpcError(f"Unknown prepared query operation: {args.op}")
     try:
         _check_session(context, args, query)
-        request = msgspec.structs.replace(args, query=query, token="", namespace="")
+        request = msgspec.structs.replace(args, query=query, token="", namespace="", has_expressions=has_expressions)
         await propose(context, CommandType.PREPARED_QUERY, request, () if args.op == "delete" else [query])
     except RpcError as error:
         raise error.prefixed("raft apply failed: ") from None

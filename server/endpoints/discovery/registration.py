@@ -19,6 +19,7 @@ from model.uuids import uuid_problem
 from server.state.store import Store
 
 _ANY_ADDRESS = ("0.0.0.0", "::", "[::]")
+_MAX_WEIGHT = 65535
 
 
 def check_node(node: str, node_id: str) -> None:
@@ -107,18 +108,32 @@ def modifies_node(node: Node | None, request: RegisterRequest) -> bool:
     )
 
 
-def plan_new_id(store: Store, name: str, node_id: str) -> list[TxnOp]:
-    """Return the operations that give a node without an agent an unused ID; none for other nodes and IDs.
+def keep_node_spelling(store: Store, request: RegisterRequest) -> RegisterRequest:
+    """Return a registration with the stored name of its node, if it would change nothing but the case of that name."""
+    node = store.catalog.node(request.node)
+    if node is None or node.node == request.node:
+        return request
+    respelled = msgspec.structs.replace(request, node=node.node)
+    return request if modifies_node(node, respelled) else respelled
 
-    The log lets such a node lose its ID and get one, but not exchange it.
+
+def plan_new_id(store: Store, name: str, node_id: str) -> list[TxnOp]:
+    """Return the operations that give a node without an agent another ID; none for other nodes.
+
+    The log lets such a node lose its ID and get an unused one, but not exchange it. A node that has the ID is being
+    renamed, so it is deleted first.
     """
     node = store.catalog.node(name)
-    if node is None or not node.id or not node_id or store.catalog.nodes_with_id(node_id):
+    if node is None or not node_id or node.id.lower() == node_id.lower():
         return []
-    if store.catalog.check(name, SERF_HEALTH) is not None:
+    renamed = store.catalog.nodes_with_id(node_id)
+    if not (node.id or renamed) or store.catalog.check(name, SERF_HEALTH) is not None:
         return []
     steps = (("cas", ""), ("set", node_id))
-    return [TxnOp(node=TxnNodeOp(msgspec.structs.replace(node, id=new_id), verb)) for verb, new_id in steps]
+    return [
+        *(TxnOp(node=TxnNodeOp(row, "delete-cas")) for row in renamed),
+        *(TxnOp(node=TxnNodeOp(msgspec.structs.replace(node, id=new_id), verb)) for verb, new_id in steps),
+    ]
 
 
 def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:
@@ -141,7 +156,7 @@ def prepare_service(service: NodeService, has_namespaces: bool) -> NodeService:
     if problems:
         raise RpcError(format_errors(problems))
     weights = service.weights
-    if weights is None or weights.passing < 1 or weights.warning < 0:
+    if weights is None or not (1 <= weights.passing <= _MAX_WEIGHT and 0 <= weights.warning <= _MAX_WEIGHT):
         weights = Weights(passing=1, warning=1)
     return msgspec.structs.replace(with_default_port(service), weights=weights)
 

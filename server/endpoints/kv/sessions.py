@@ -13,6 +13,7 @@ from model.store.watches import Watch
 from model.structs.catalog_rpc import NodeSpecificRequest
 from model.structs.session import IndexedSessions, ServiceCheck, Session, SessionRequest, SessionSpecificRequest
 from server.endpoints.discovery.catalog_rights import stored_node_name
+from server.endpoints.discovery.spellings import Spellings
 from server.endpoints.kv.session_checks import prepare_checks, restore_checks
 from server.endpoints.membership.calls import require_table
 from server.query.authorizer import Authorizer, is_foreign, scope
@@ -45,6 +46,7 @@ async def apply(context: Context, args: SessionRequest) -> str:
         _check_settings(session, int(context.limits.min_session_ttl * SECOND))
         context.fsm.store.namespaces.require_writable(namespace)
         session = _with_own_checks(context.fsm.store, session)
+        session = Spellings(context.fsm.store.catalog).resolve_session(session)
         _require_readable_checks(context.fsm.store, session, authz)
         identifier = context.uuid()
         while identifier in context.fsm.store.sessions.rows:

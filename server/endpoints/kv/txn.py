@@ -40,6 +40,7 @@ from server.endpoints.discovery.registration import (
     prepare_service,
     refuse_peer,
 )
+from server.endpoints.discovery.spellings import Spellings
 from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at, long_keys
 from server.endpoints.kv.session_checks import require_known_check
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
@@ -65,9 +66,11 @@ def _place(store: Store, op: TxnOp, named: str, find_namespace: Callable[[str], 
         return op, namespace
     if op.node is None and op.service is not None:
         service = place_service(op.service.service, named, find_namespace)
+        if op.service.verb != "get":
+            service = replace(service, id=service.id or service.service)
         return replace(op, service=replace(op.service, service=service)), service.namespace
     if op.node is None and op.check is not None:
-        check = op.check.check
+        check = op.check.check if op.check.verb == "get" else prepare_check(op.check.check, "")
         if op.check.verb in ("set", "cas"):
             check = place_check(check, named, find_namespace)
         else:  # Only its ID is known.
@@ -121,16 +124,14 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             raise RpcError("Must provide key")
         if entry.expiration_time is not None:
             raise RpcError("keys cannot get a TTL in a transaction")
-        if verb == "lock" and is_foreign(entry.namespace, authz):
-            authz.require("key", "write", entry.key)
-        if verb == "lock" and not store.kv.within(entry.namespace).may_lock(entry.key, store.clock()):
-            raise RpcError(f'failed to lock key "{entry.key}", lock is delayed')
         if verb == "delete-tree":
             authz.require("key", "write-prefix", entry.key)
         elif verb in ("check-index", "check-session"):
             authz.require("key", "read", entry.key)
         elif verb not in ("get", "get-tree", "get-or-empty"):
             authz.require("key", "write", entry.key)
+        if verb == "lock" and not store.kv.within(entry.namespace).may_lock(entry.key, store.clock()):
+            raise RpcError(f'failed to lock key "{entry.key}" due to lock delay')
     elif op.node is not None:
         node = op.node.node
         refuse_peer(node)
@@ -164,10 +165,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         if op.check.verb == "get":
             return op
         require_known_check(context, check)
-        if op.check.verb in ("set", "cas"):
-            check = prepare_check(check, check.node)
-            if not check.check_id:
-                raise RpcError("Must provide check ID (Check.CheckID) or name (Check.Name)")
+        if not check.check_id:
+            raise RpcError("Must provide check ID (Check.CheckID) or name (Check.Name)")
         require_check_write(store, authz, check)
         return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=check))
     elif op.session is not None:
@@ -194,12 +193,13 @@ def _prepare_all(
     context: Context, args: TxnRequest | TxnReadRequest, authz: Authorizer
 ) -> tuple[list[TxnOp], list[TxnError]]:
     prepared, errors = [], []
+    spellings = Spellings(context.fsm.store.catalog)
     for position, op in enumerate(args.ops or ()):
         try:
             op, namespace = _place(
                 context.fsm.store, op, args.namespace, lambda named: scope(context, args, named).namespace
             )
-            prepared.append(_prepare_operation(context, op, authz.within(namespace)))
+            prepared.append(_prepare_operation(context, spellings.resolve_operation(op), authz.within(namespace)))
             if namespace and is_write(op):
                 context.fsm.store.namespaces.require_writable(namespace)
         except RpcError as error:
@@ -244,7 +244,7 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
     result = await propose(context, CommandType.TXN, command, list(_counted_rows(ops)))
     assert isinstance(result, TxnResponse)
     if added:
-        result = _without_first(result, len(added))
+        result = _without_first(result, added)
     if result.results and not authz.allows_all:
         seen = [row for row in result.results if _can_read_result(row, authz)]
         return msgspec.structs.replace(result, results=seen)
@@ -257,16 +257,20 @@ def _plan_new_ids(store: Store, ops: list[TxnOp]) -> list[TxnOp]:
     seen: set[str] = set()
     for op in (item.node for item in ops if item.node is not None):
         names = {NodeName(op.node.node), op.node.id.lower()}
+        names.update(NodeName(row.node) for row in store.catalog.nodes_with_id(op.node.id))
+        names.discard("")
         if op.verb == "set" and (old := store.catalog.node(op.node.node)) and seen.isdisjoint({*names, old.id.lower()}):
             added += plan_new_id(store, op.node.node, op.node.id)
         seen |= names
     return added
 
 
-def _without_first(response: TxnResponse, count: int) -> TxnResponse:
-    """Hide the operations that were put before the caller's, each with one result. Raises StaleCommand."""
+def _without_first(response: TxnResponse, added: list[TxnOp]) -> TxnResponse:
+    """Hide the operations that were put before the caller's. Raises StaleCommand."""
+    count = len(added)
     if not response.errors:
-        return TxnResponse(results=(response.results or [])[count:])
+        deletions = sum(op.node is not None and op.node.verb == "delete-cas" for op in added)  # They have no result.
+        return TxnResponse(results=(response.results or [])[count - deletions :])
     if response.errors[0].op_index < count:
         raise StaleCommand("a node has changed in the meantime")
     return TxnResponse(errors=[TxnError(op_index=row.op_index - count, what=row.what) for row in response.errors])

@@ -15,7 +15,7 @@ from typing import IO, BinaryIO, cast
 
 from model.codec.wire import pack
 from model.commands import CommandType
-from model.compat.log_formats import CURRENT_FORMAT
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.go.errors import go_text
 from model.go.json import encode_json
@@ -161,7 +161,7 @@ def _read_archive(
 
 async def _restore(context: Context, archive: IO[bytes], request: SnapshotRequest) -> None:
     # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
-    can_unstash = not find_older_servers(context, CURRENT_FORMAT)
+    can_unstash = not find_older_servers(context, LogFormat.RELEASE_0_8)
     membership = capture_membership(context)
     caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
     adapt = partial(keep_access, caller=caller, membership=membership)

@@ -7,6 +7,7 @@ from model.structs.kv import KVSRequest
 from model.structs.queries import PreparedQueryRequest
 from model.structs.session import SessionRequest
 from server.state.consul_commands.catalog import with_check_spellings
+from server.state.query_templates import check_expressions
 from server.state.store import Store
 
 
@@ -27,5 +28,6 @@ def change_session(store: Store, index: int, request: SessionRequest) -> str:
 def change_query(store: Store, index: int, request: PreparedQueryRequest) -> None:
     """Write or delete a prepared query. Raises RpcError."""
     if (query := request.query) is not None:
-        request = replace(request, query=replace(query, id=query.id.lower(), session=query.session.lower()))
+        query = replace(query, id=query.id.lower(), session=query.session.lower())
+        request = replace(request, query=query, has_expressions=request.op != "delete" and check_expressions(query))
     store.queries.apply(index, request)

@@ -1,0 +1,173 @@
+"""Evaluates HIL templates with strings, integers, booleans, their operators, and `condition ? a : b`.
+
+A template is evaluated while it is parsed, so both branches of a condition must be valid, as in HIL.
+"""
+
+import operator
+import re
+from collections.abc import Callable, Mapping
+
+from model.parsers.hil import HilError
+
+Value = str | int | bool
+
+MAX_DEPTH = 32
+_TOKEN = re.compile(r"\s*+([A-Za-z_][\w.-]*+|\d{1,18}+|[=!<>]=|&&|\|\||.|$)", re.ASCII | re.DOTALL)
+_SPECIAL = re.compile(r"\$[${]")
+_SPECIAL_IN_QUOTES = re.compile(r'\$[${]|\\["\\n]|"')
+_ESCAPES = {"$$": "$", '\\"': '"', "\\\\": "\\", "\\n": "\n"}
+_INTEGER = re.compile(r"[+-]?\d{1,18}", re.ASCII)
+_BOOLEANS = {"true": True, "1": True, "t": True, "false": False, "0": False, "f": False}
+_LEVELS = ("||", "&&", "== !=", "< <= > >=", "+ -", "* / %")
+_PRECEDENCE = {symbol: level for level, symbols in enumerate(_LEVELS) for symbol in symbols.split()}
+_ON_INTEGERS: dict[str, Callable[[int, int], int]] = {
+    "<": operator.lt,
+    "<=": operator.le,
+    ">": operator.gt,
+    ">=": operator.ge,
+    "+": operator.add,
+    "-": operator.sub,
+    "*": operator.mul,
+    "/": lambda left, right: abs(left) // abs(right) * (1 if (left < 0) == (right < 0) else -1),
+    "%": lambda left, right: abs(left) % abs(right) * (-1 if left < 0 else 1),
+}
+
+
+class Evaluator:
+    """One evaluation of a template. Each function takes an integer. No string may exceed `max_length` characters."""
+
+    def __init__(
+        self, text: str, variables: Mapping[str, str], functions: Mapping[str, Callable[[int], str]], max_length: int
+    ) -> None:
+        self._text = text
+        self._variables = variables
+        self._functions = functions
+        self._max_length = max_length
+        self._position = 0
+        self._depth = 0
+
+    def evaluate(self) -> str:
+        """Return the template's value. Raises HilError."""
+        return self._string(_SPECIAL)
+
+    def _string(self, special: re.Pattern[str]) -> str:
+        result = ""
+        while True:
+            found = special.search(self._text, self._position)
+            if found is None and special is _SPECIAL_IN_QUOTES:
+                raise self._error("unterminated string")
+            result += self._text[self._position : found.start() if found else None]
+            if len(result) > self._max_length:
+                raise self._error(f"the result would be longer than {self._max_length} characters")
+            self._position = found.end() if found else len(self._text)
+            if found is None or found[0] == '"':
+                return result
+            if found[0] == "${":
+                result += _to_string(self._expression())
+                self._expect("}")
+            else:
+                result += _ESCAPES[found[0]]
+
+    def _expression(self) -> Value:
+        self._depth += 1
+        if self._depth > MAX_DEPTH:
+            raise self._error(f"more than {MAX_DEPTH} nested expressions")
+        value = self._operation(0)
+        if self._accept("?"):
+            if_true = self._expression()
+            self._expect(":")
+            if_false = self._expression()
+            value = if_true if self._to_boolean(value) else if_false
+        self._depth -= 1
+        return value
+
+    def _operation(self, level: int) -> Value:
+        """Evaluate operands that are joined by operators of at least this level of precedence."""
+        value = self._signed_operand()
+        while (symbol := self._peek()[0]) in _PRECEDENCE and _PRECEDENCE[symbol] >= level:
+            self._expect(symbol)
+            value = self._apply(symbol, value, self._operation(_PRECEDENCE[symbol] + 1))
+        return value
+
+    def _signed_operand(self) -> Value:
+        signs = []
+        while sign := self._accept("!", "-"):
+            signs.append(sign)
+        value = self._operand()
+        for sign in reversed(signs):
+            value = not self._to_boolean(value) if sign == "!" else -self._to_integer(value)
+        return value
+
+    def _operand(self) -> Value:
+        token, self._position = self._peek()
+        if token == '"':
+            return self._string(_SPECIAL_IN_QUOTES)
+        if token == "(":
+            value = self._expression()
+            self._expect(")")
+            return value
+        if token in self._functions and self._accept("("):
+            argument = self._to_integer(self._expression())
+            self._expect(")")
+            return self._functions[token](argument)
+        if token in self._variables:
+            return self._variables[token]
+        if token in ("true", "false"):
+            return _BOOLEANS[token]
+        if _INTEGER.fullmatch(token):
+            return int(token)
+        raise self._error(f"expected a value, variable or function but found {token!r}")
+
+    def _apply(self, symbol: str, left: Value, right: Value) -> Value:
+        if symbol in ("&&", "||"):
+            operands = self._to_boolean(left), self._to_boolean(right)
+            return all(operands) if symbol == "&&" else any(operands)
+        if symbol in ("==", "!="):  # The right operand is converted to the type of the left one.
+            if isinstance(left, bool):
+                right = self._to_boolean(right)
+            else:
+                right = self._to_integer(right) if isinstance(left, int) else _to_string(right)
+            return (left == right) == (symbol == "==")
+        try:
+            result = _ON_INTEGERS[symbol](self._to_integer(left), self._to_integer(right))
+        except ZeroDivisionError:
+            raise self._error("division by zero") from None
+        if result.bit_length() > 63:
+            raise self._error("integer overflow")
+        return result
+
+    def _to_integer(self, value: Value) -> int:
+        if isinstance(value, bool) or (isinstance(value, str) and not _INTEGER.fullmatch(value)):
+            raise self._error(f"{_to_string(value)[:80]!r} is not an integer")
+        return int(value)
+
+    def _to_boolean(self, value: Value) -> bool:
+        result = _BOOLEANS.get(_to_string(value).lower())
+        if result is None:
+            raise self._error(f"{_to_string(value)[:80]!r} is not a boolean")
+        return result
+
+    def _peek(self) -> tuple[str, int]:
+        """Return the next token and its end; "" at the end of the template."""
+        found = _TOKEN.match(self._text, self._position)
+        assert found is not None
+        return found[1], found.end()
+
+    def _accept(self, *symbols: str) -> str:
+        """Consume and return the next token if it is one of `symbols`; otherwise return ""."""
+        token, end = self._peek()
+        if token not in symbols:
+            return ""
+        self._position = end
+        return token
+
+    def _expect(self, symbol: str) -> None:
+        if not self._accept(symbol):
+            raise self._error(f"expected {symbol!r} but found {self._peek()[0]!r}")
+
+    def _error(self, reason: str) -> HilError:
+        return HilError(f"1:{self._position}: {reason}")
+
+
+def _to_string(value: Value) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)

@@ -1,0 +1,179 @@
+"""The spelling of IDs and names in the catalog, renamed nodes, and the templates of prepared queries."""
+
+import json
+import uuid
+
+import pytest
+
+from tests.system.drop_in.lab import acl_settings
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server(acl=acl_settings())
+
+
+@pytest.fixture
+def node():
+    return f"node-{uuid.uuid4().hex[:8]}"
+
+
+def registration(node, **fields):
+    return {"Node": node, "Address": "127.0.0.9", **fields}
+
+
+def register(server, node, **fields):
+    server.put("catalog/register", registration(node, **fields))
+
+
+def operation(kind, verb, node, **fields):
+    if kind == "Service":
+        return {kind: {"Verb": verb, "Node": node, kind: fields}}
+    return {kind: {"Verb": verb, kind: {"Node": node, **fields}}}
+
+
+def ports(server, node):
+    return [service["Port"] for service in server.get(f"catalog/node/{node}")["Services"].values()]
+
+
+def statuses(server, node):
+    return [check["Status"] for check in server.get(f"health/node/{node}")]
+
+
+def register_web(server, node):
+    check = {"CheckID": "Alive", "ServiceID": "Web-1", "Status": "passing"}
+    register(server, node, Service={"ID": "Web-1", "Service": "web", "Port": 1}, Check=check)
+
+
+def test_a_registration_replaces_ids_in_another_case(server, node):
+    register_web(server, node)
+    check = {"CheckID": "alive", "ServiceID": "web-1", "Status": "warning"}
+    register(server, node, Service={"ID": "web-1", "Service": "web", "Port": 2}, Check=check)
+    assert (ports(server, node), statuses(server, node)) == ([2], ["warning"])
+
+
+def test_a_deregistration_finds_ids_in_another_case(server, node):
+    register_web(server, node)
+    server.put("catalog/deregister", {"Node": node, "CheckID": "ALIVE"})
+    assert (ports(server, node), statuses(server, node)) == ([1], [])
+    server.put("catalog/deregister", {"Node": node, "ServiceID": "WEB-1"})
+    assert ports(server, node) == []
+
+
+def test_a_transaction_finds_its_own_ids_in_another_case(server, node):
+    register(server, node)
+    operations = [
+        operation("Service", "set", node, Service="Web", Port=1),
+        operation("Service", "set", node, Service="web", Port=2),
+        operation("Check", "set", node, CheckID="Alive", ServiceID="WEB", Status="critical"),
+        operation("Check", "set", node, CheckID="alive", ServiceID="WEB", Status="passing"),
+    ]
+    server.put("txn", operations)
+    assert (ports(server, node), statuses(server, node)) == ([2], ["passing"])
+    assert server.put("txn", [operation("Service", "get", node, ID="WEB")])["Results"][0]["Service"]["Port"] == 2
+
+
+def test_an_id_in_another_case_needs_permission_for_its_service(server, node, lictor_only):
+    register_web(server, node)
+    token = server.create_token('service "db" { policy = "write" }')
+    body = registration(node, Service={"ID": "web-1", "Service": "db", "Port": 2})
+    assert server.send("PUT", "catalog/register", body, token).status == 403
+
+
+def test_an_agent_keeps_ids_that_differ_in_case(server, lictor_only):
+    for service_id in ("Twin", "twin"):
+        server.put("agent/service/register", {"ID": service_id, "Name": "twin"})
+    server.until(lambda: len(server.get("catalog/service/twin")) == 2)
+
+
+def test_a_session_ends_with_a_check_in_another_case(server, node):
+    register_web(server, node)
+    server.put("session/create", {"NodeChecks": ["serfhealth"]})
+    session = server.put("session/create", {"Node": node, "NodeChecks": [], "ServiceChecks": [{"ID": "ALIVE"}]})["ID"]
+    register(server, node, Check={"CheckID": "alive", "ServiceID": "Web-1", "Status": "critical"})
+    assert server.get(f"session/info/{session}") == []
+
+
+def test_a_node_in_another_case_is_unchanged(server, node):
+    register(server, node)
+    token = server.create_token('service "web" { policy = "write" }')
+    server.put("catalog/register", registration(node.upper(), Service={"Service": "web"}), token)
+    assert server.get(f"catalog/node/{node}")["Node"]["Node"] == node
+
+
+@pytest.mark.parametrize("has_id", [False, True])
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_renamed_node_takes_the_name_of_one_without_an_agent(server, node, has_id, in_transaction):
+    node_id = str(uuid.uuid4())
+    register(server, f"old-{node}", ID=node_id)
+    register(server, node, ID=str(uuid.uuid4()) if has_id else "", Service={"Service": "web", "Port": 1})
+    if in_transaction:
+        results = server.put("txn", [operation("Node", "set", node, ID=node_id, Address="127.0.0.9")])["Results"]
+        assert [result["Node"]["ID"] for result in results] == [node_id]
+    else:
+        register(server, node, ID=node_id)
+    assert server.get(f"catalog/node/old-{node}") is None
+    assert (server.get(f"catalog/node/{node}")["Node"]["ID"], ports(server, node)) == (node_id, [1])
+
+
+def test_weights_that_dns_cannot_carry_become_the_defaults(server, node):
+    register(server, node, Service={"Service": node, "Weights": {"Passing": 70000, "Warning": 5}})
+    assert server.get(f"catalog/service/{node}")[0]["ServiceWeights"] == {"Passing": 1, "Warning": 1}
+
+
+def test_a_transaction_deletes_a_check_by_its_name(server, node):
+    register(server, node, Check={"Name": "disk"})
+    assert server.send("PUT", "txn", [operation("Check", "delete", node)]).status == 409
+    server.put("txn", [operation("Check", "delete", node, Name="disk")])
+    assert statuses(server, node) == []
+
+
+def test_a_transaction_reports_a_lock_delay_only_with_permission(server, node):
+    first, second = (server.put("session/create", {"LockDelay": "60s"})["ID"] for _ in range(2))
+    assert server.put(f"kv/{node}?acquire={first}")
+    server.put(f"session/destroy/{first}")
+    lock = [{"KV": {"Verb": "lock", "Key": node, "Session": second}}]
+    errors = json.loads(server.send("PUT", "txn", lock).text)["Errors"]
+    assert errors[0]["What"] == f'failed to lock key "{node}" due to lock delay'
+    assert "Permission denied" in server.send("PUT", "txn", lock, token="").text
+
+
+def test_a_check_leaves_the_index_of_filtered_services_alone(server, node):
+    def read_index():
+        return server.send("GET", "catalog/services?filter=ServiceName==web").headers["X-Consul-Index"]
+
+    def is_unchanged():  # The server's own registration may change in between.
+        before = read_index()
+        register(server, node, Check={"Name": "disk", "Output": str(uuid.uuid4())})
+        return read_index() == before
+
+    register_web(server, node)
+    server.until(is_unchanged)
+
+
+def template(name, service):
+    return {"Name": name, "Template": {"Type": "name_prefix_match", "Regexp": "_(.*)$"}, "Service": {"Service": service}}
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('${match(1) == "" ? "web" : match(1)}', {"": "web", "db": "db"}),
+        ('${name.suffix != "db" && !false ? "${name.suffix}-x" : "y"}', {"api": "api-x", "db": "y"}),
+        ("${match(3 - 2 * 1)}${-7 / 2}${7 % 4}${1 < 2}", {"db": "db-33true"}),
+        ("$${name.full}$$", {"db": "${name.full}$"}),
+    ],
+)
+def test_a_template_evaluates_expressions(server, node, text, expected):
+    server.call("POST", "query", template(f"{node}_", text))
+    assert {name: server.get(f"query/{node}_{name}/execute")["Service"] for name in expected} == expected
+
+
+@pytest.mark.parametrize("text", ["${name.suffix + 1}", '${true ? "a" : unknown}', "${1 +}", '${"a}'])
+def test_a_template_with_an_invalid_expression_is_refused(server, node, text):
+    assert server.send("POST", "query", template(node, text)).status == 500
+
+
+def test_the_prefix_of_a_template_is_its_own_name(server, node):
+    server.call("POST", "query", template(node.upper(), "${name.prefix}"))
+    assert server.get(f"query/{node}-db/execute")["Service"] == node.upper()
