@@ -129,6 +129,16 @@ def service(name: ServiceName) -> Topic:
     return "service", name
 
 
+def node_without_checks(name: NodeName) -> Topic:
+    """Return the topic of a node with its instances."""
+    return "node-without-checks", name
+
+
+def service_without_checks(name: ServiceName) -> Topic:
+    """Return the topic of a service's instances with their nodes."""
+    return "service-without-checks", name
+
+
 def connect(name: ServiceName) -> Topic:
     """Return the topic of a service's proxies and native instances, with their nodes and checks."""
     return "connect", name

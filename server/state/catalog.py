@@ -220,7 +220,7 @@ class Catalog(CatalogTables):
             node = msgspec.structs.replace(node, create_index=index, modify_index=index)
         self.nodes.put(node)
         self._indexes.set(index, "nodes", f"{LOCAL}nodes")
-        self._journal.touch(topics.NODES)
+        self._journal.touch(topics.NODES, topics.node_without_checks(NodeName(node.node)))
         self._touch_node(index, node.node)
         for instance in self.instances_on(node.node):
             self._touch_service(index, instance.node, instance.service)
@@ -255,7 +255,7 @@ class Catalog(CatalogTables):
         self._indexes.set(index, "nodes", f"{LOCAL}nodes", NODE_EXTINCTION)
         self._indexes.drop(node_part(key))
         self._shared_indexes.drop(key)
-        self._journal.touch(topics.NODES, topics.node(key), topics.node_itself(key))
+        self._journal.touch(topics.NODES, topics.node(key), topics.node_itself(key), topics.node_without_checks(key))
         if self.hooks.sessions is not None:
             self.hooks.sessions.destroy_for_node(index, node)
 
@@ -394,7 +394,7 @@ class Catalog(CatalogTables):
 
     def _mark_services_changed(self, index: int, node: str) -> None:
         self._indexes.set(index, "services", f"{LOCAL}services")
-        self._touch(topics.SERVICES)
+        self._touch(topics.SERVICES, topics.node_without_checks(NodeName(node)))
         self._touch_node(index, node)
 
     def _release_references(self, index: int, node: str, old: NodeService, new: NodeService | None) -> None:
@@ -493,7 +493,7 @@ class Catalog(CatalogTables):
             self._journal.touch(topics.NODE_CHECKS)
             self._touch_shared(index, check.node)
         for instance in instances:
-            self._touch_service(index, instance.node, instance.service)
+            self._touch_service(index, instance.node, instance.service, is_for_check=True)
         if check.service_name and not (instances and instances[0].service.service == check.service_name):
             name = ServiceName(check.service_name)  # Its instance is gone, or has another name now.
             self._touch(topics.service(name))
@@ -526,11 +526,13 @@ class Catalog(CatalogTables):
             for instance in part.instances_on(node):
                 part._touch_service(index, instance.node, instance.service)
 
-    def _touch_service(self, index: int, node: str, service: NodeService) -> None:
+    def _touch_service(self, index: int, node: str, service: NodeService, is_for_check: bool = False) -> None:
         name, kind = ServiceName(service.service), kind_name(service.kind)
         self._indexes.set(index, service_part(name), f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}")
         self._touch(topic := topics.service(name), topics.service_kind(service.kind))
         self._journal.note_row(topics.within(self.namespace, topic), key := instance_key(node, service.id))
+        if not is_for_check:
+            self._touch(topics.service_without_checks(name))
         served_name = ServiceName(connect_name(service))
         if served_name:
             self._connect_indexes.set(index, served_name)

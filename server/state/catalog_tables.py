@@ -303,6 +303,13 @@ class CatalogTables:
         self._track(watch, topics.service(key))
         return self._instances_by_name.find(key), self.service_index(key)
 
+    def instances_without_checks(self, name: str, watch: Watch | None) -> tuple[list[Instance], int]:
+        """Like `service_instances`. In `default`, a check raises the index, but does not fire the watch."""
+        if self.namespace:
+            return self.service_instances(name, watch)
+        self._track(watch, topics.service_without_checks(ServiceName(name)))
+        return self.service_instances(name)
+
     def connect_instances(self, name: str, watch: Watch | None = None) -> tuple[list[Instance], int]:
         """Return all proxies for a service and its native instances."""
         key = ServiceName(name)
@@ -339,6 +346,13 @@ class CatalogTables:
         if watch is not None and NodeName(node) not in (key, row.id.lower()):
             watch.track(topics.NODES)  # Another ID with this prefix may appear.
         return row, [item.service for item in self.instances_on(key)], self.node_index(key)
+
+    def node_without_checks(self, node: str, watch: Watch | None) -> tuple[Node | None, list[NodeService], int]:
+        """Like `node_services`. For a name in `default`, a check raises the index, but does not fire the watch."""
+        if self.namespace or not self.has_node(node):
+            return self.node_services(node, watch)
+        self._track(watch, topics.node_without_checks(NodeName(node)))
+        return self.node_services(node)
 
     def node_checks(self, node: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks of a node and of its services."""

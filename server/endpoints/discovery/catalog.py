@@ -233,7 +233,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     if args.connect:
         rows, index = connect_instances(store, ServiceRef(args.service_name, catalog.namespace), watch, args.peer_name)
     elif args.service_name:
-        rows, index = catalog.service_instances(args.service_name, watch)
+        rows, index = catalog.instances_without_checks(args.service_name, watch)
     else:
         rows, index = catalog.all_instances(watch)
     if args.merge_central_config:
@@ -285,7 +285,7 @@ def _select_node_services(
     if not args.node:
         raise RpcError("Must provide node")
     store, (catalog, authz) = context.fsm.store, open_catalog(context, args, watch)
-    node, services, index = catalog.node_services(args.node, watch)
+    node, services, index = catalog.node_without_checks(args.node, watch)
     if args.merge_central_config:
         index = max(index, central_defaults_index(store, catalog.namespace, services))
     # Treat a missing node like a hidden one: the response must not reveal which nodes exist.

@@ -177,6 +177,11 @@ def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watc
     if args.service_kind in EDGE_KINDS:  # It need not have instances.
         behind, changed = _called_by_gateway(store, service, args.service_kind, watch)
         mesh, index = mesh._replace(calls={**mesh.calls, service: frozenset(behind)}), max(index, changed)
+    if service in mesh.transparent:  # It may also call services that only have routes.
+        routed = (
+            row for kind in ROUTING_KINDS for row in store.config_entries.list_kind(kind, watch, ANY_NAMESPACE)[0]
+        )
+        mesh = mesh._replace(services=[*mesh.services, *(ServiceRef(row.name, row.namespace) for row in routed)])
     called, lookup = topology.upstreams(mesh, service), store.config_entries.lookup(watch)
     for end in called.sources:
         is_virtual = not store.catalog.within(end.namespace).service_instances(end.name)[0]

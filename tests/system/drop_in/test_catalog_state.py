@@ -1,7 +1,9 @@
 """The spelling of IDs and names in the catalog, renamed nodes, and the templates of prepared queries."""
 
 import json
+import re
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -10,7 +12,7 @@ from tests.system.drop_in.lab import acl_settings
 
 @pytest.fixture(scope="module")
 def server(shared_lab):
-    return shared_lab.start_server(acl=acl_settings())
+    return shared_lab.start_server(acl=acl_settings(), connect={"enabled": True})
 
 
 @pytest.fixture
@@ -151,8 +153,36 @@ def test_a_check_leaves_the_index_of_filtered_services_alone(server, node):
     server.until(is_unchanged)
 
 
+@pytest.mark.parametrize("path", ["catalog/node", "catalog/node-services", "catalog/service"])
+def test_a_blocking_read_of_the_catalog_waits_for_more_than_a_check(server, node, path):
+    def waits_for_port():
+        register(server, node, Service={"Service": node, "Port": 1111})
+        index = server.send("GET", f"{path}/{node}").headers["X-Consul-Index"]
+        with ThreadPoolExecutor() as pool:
+            read = pool.submit(server.send, "GET", f"{path}/{node}?index={index}&wait=30s")
+            server.send("GET", f"{path}/{node}?index={index}&wait=300ms")  # Gives the first read time to arrive.
+            register(server, node, Check={"Name": "disk", "ServiceID": node, "Output": str(uuid.uuid4())})
+            server.send("GET", "kv/missing?index=1000000&wait=300ms")  # And time to return.
+            register(server, node, Service={"Service": node, "Port": 2222})
+            return re.search(r'Port":2222\b', read.result().text)
+
+    server.until(waits_for_port)
+
+
+def test_a_native_service_has_routes_as_upstreams(server, node):
+    register(server, node, Service={"Service": node, "Port": 1, "Connect": {"Native": True}})
+    server.write_entry("service-resolver", f"route-{node}", Redirect={"Service": "web"})
+    server.write_entry("service-intentions", "*", Sources=[{"Name": node, "Action": "allow"}])
+    upstreams = server.get(f"internal/ui/service-topology/{node}?kind=")["Upstreams"]
+    assert {row["Name"]: row["Source"] for row in upstreams}[f"route-{node}"] == "routing-config"
+
+
 def template(name, service):
-    return {"Name": name, "Template": {"Type": "name_prefix_match", "Regexp": "_(.*)$"}, "Service": {"Service": service}}
+    return {
+        "Name": name,
+        "Template": {"Type": "name_prefix_match", "Regexp": "_(.*)$"},
+        "Service": {"Service": service},
+    }
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,13 @@ from typing import Any
 import pytest
 
 from model.commands import CommandType, encode_command
+from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.queries import (
     PreparedQuery,
+    PreparedQueryRequest,
     QueryDNSOptions,
     QueryFailoverOptions,
     QueryFailoverTarget,
@@ -202,3 +204,24 @@ async def test_a_query_falls_back_on_what_a_peer_exports() -> None:
     await server.call("PreparedQuery.Apply", op="create", query=PreparedQuery(name="q", service=wanted))
     found = await server.call("PreparedQuery.Execute", query_id_or_name="q")
     assert (found.peer_name, found.failovers, found.nodes[0].node.address) == ("east", 2, "10.0.0.1")
+
+
+async def test_a_template_with_operators_waits_for_current_servers(server: FakeServer) -> None:
+    server.members[0] = server.members[0]._replace(log_format=LogFormat.RELEASE_0_8)
+    await create(server, "plain", "${name.suffix}", template=TEMPLATE)
+    assert b"HasExpressions" not in server.raft.commands[-1][1]
+    with pytest.raises(RpcError, match="upgrade node1 first"):
+        await create(server, "sum", "${1 + 1}", template=TEMPLATE)
+
+
+async def test_an_unmarked_command_with_operators_still_fails(server: FakeServer) -> None:
+    query = PreparedQuery(id="1", name="sum", template=TEMPLATE, service=ServiceQuery(service="${1 + 1}"))
+    with pytest.raises(RpcError, match="invalid expression"):
+        await server.raft.propose(
+            encode_command(CommandType.PREPARED_QUERY, PreparedQueryRequest(op="create", query=query))
+        )
+
+
+async def test_a_template_with_operators_has_a_limited_length(server: FakeServer) -> None:
+    with pytest.raises(RpcError, match="more than 8192 characters"):
+        await create(server, "long", template=TEMPLATE, tags=["${1 + 1}"] * 1100)
