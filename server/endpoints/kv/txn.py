@@ -252,15 +252,23 @@ async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnRespon
 
 
 def _plan_new_ids(store: Store, ops: list[TxnOp]) -> list[TxnOp]:
-    """Return the operations that must precede a transaction whose first use of a node sets another ID."""
+    """Return the operations that must precede a transaction whose first use of a node sets another ID.
+
+    They compare the node's index, so a matching `cas` in `ops` is replaced by `set`.
+    """
     added: list[TxnOp] = []
     seen: set[str] = set()
-    for op in (item.node for item in ops if item.node is not None):
-        names = {NodeName(op.node.node), op.node.id.lower()}
+    for position, op in enumerate(item.node for item in ops):
+        if op is None:
+            continue
+        names = {NodeName(op.node.node), op.node.id.lower()} - {""}
         names.update(NodeName(row.node) for row in store.catalog.nodes_with_id(op.node.id))
-        names.discard("")
-        if op.verb == "set" and (old := store.catalog.node(op.node.node)) and seen.isdisjoint({*names, old.id.lower()}):
-            added += plan_new_id(store, op.node.node, op.node.id)
+        old = store.catalog.node(op.node.node)
+        if old is not None and seen.isdisjoint({*names, old.id.lower()}):
+            is_written = op.verb == "set" or (op.verb == "cas" and op.node.modify_index == old.modify_index)
+            if is_written and (steps := plan_new_id(store, op.node.node, op.node.id)):
+                added += steps
+                ops[position] = TxnOp(node=TxnNodeOp(op.node, "set"))
         seen |= names
     return added
 

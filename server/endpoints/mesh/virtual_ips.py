@@ -29,6 +29,6 @@ async def assign(context: Context, args: AssignVirtualIPsRequest) -> AssignVirtu
             address = "<nil>"
         if not isinstance(address, ipaddress.IPv4Address):
             raise RpcError(f'"{address}" is not a valid IPv4 address')
-    args = msgspec.structs.replace(args, namespace=scope(context, args, args.namespace).namespace)
+    args = msgspec.structs.replace(args, namespace=scope(context, args, args.namespace).namespace, token="")
     response: AssignVirtualIPsResponse = await propose(context, CommandType.MANUAL_VIRTUAL_IPS, args)
     return response

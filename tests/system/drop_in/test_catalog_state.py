@@ -118,6 +118,17 @@ def test_a_renamed_node_takes_the_name_of_one_without_an_agent(server, node, has
     assert (server.get(f"catalog/node/{node}")["Node"]["ID"], ports(server, node)) == (node_id, [1])
 
 
+def test_a_check_and_set_changes_the_id_of_a_node(server, node):
+    register(server, node, ID=str(uuid.uuid4()))
+    index, node_id = server.get(f"catalog/node/{node}")["Node"]["ModifyIndex"], str(uuid.uuid4())
+    stale, current = (
+        [operation("Node", "cas", node, ID=node_id, Address="127.0.0.9", ModifyIndex=number)]
+        for number in (index - 1, index)
+    )
+    assert server.send("PUT", "txn", stale).status == 409
+    assert [result["Node"]["ID"] for result in server.put("txn", current)["Results"]] == [node_id]
+
+
 def test_weights_that_dns_cannot_carry_become_the_defaults(server, node):
     register(server, node, Service={"Service": node, "Weights": {"Passing": 70000, "Warning": 5}})
     assert server.get(f"catalog/service/{node}")[0]["ServiceWeights"] == {"Passing": 1, "Warning": 1}
