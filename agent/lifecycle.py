@@ -193,6 +193,7 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     stack.callback(agent.proxies.close)
     stack.callback(agent.all_proxies.close)
     stop_at_exit(agent.traffic.close)
+    stop_at_exit(agent.access.close)
     stop_at_exit(agent.tasks.close)
     _start_tasks(agent, systemd)
     _install_reload_handler(agent, systemd)

@@ -388,6 +388,8 @@ class Server(GossipPools):
         if self._leader_loop is not None:
             await self._leader_loop.close()
         await self._tasks.close()
+        if self.acl.remote_tokens is not None:
+            await self.acl.remote_tokens.close()
         if self.wan is not None:
             await self.wan.stop()
         for pool in (self.lan_pools or self.segments.started).values():

@@ -71,7 +71,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "acl.down_policy": (
         "extend-cache",
         "How a client agent, or a server in another datacenter, treats a token while no server responds: "
-        "`extend-cache` and `async-cache` use cached permissions; `deny` and `allow` apply to every request.",
+        "`extend-cache` uses cached permissions, and `async-cache` also while it refreshes them; `deny` and `allow` "
+        "apply to every request.",
     ),
     "acl.enable_key_list_policy": (False, "Requires the `list` permission to list the keys below a prefix."),
     "acl.enable_token_persistence": (

@@ -73,6 +73,10 @@ class TokenAccess:
         """Drop the cached tokens of a deleted namespace."""
         self._remote.forget_namespace(namespace)
 
+    async def close(self) -> None:
+        """Cancel the reads of tokens that are in flight."""
+        await self._remote.close()
+
     async def find_account(self, secret: str) -> str:
         """Return the Kubernetes service account of a token; "" if it has none. Raises RpcError."""
         return (await self.authorizer(secret)).account

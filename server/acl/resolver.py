@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -22,6 +22,7 @@ from server.acl.token_authorizer import TokenAuthorizer
 from server.state.acl import Acl, is_expired
 
 if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
+    from server.acl.remote import RemoteTokens
     from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
@@ -58,16 +59,6 @@ class ConfiguredToken(NamedTuple):
         return TokenAuthorizer(self.accessor, self.rules, default_allow=False, has_namespaces=True)
 
 
-class RemoteTokenSource(Protocol):
-    """The interface of `server.acl.remote.RemoteTokens`."""
-
-    async def refresh(self, secret: str) -> None:
-        """Read a token's permissions."""
-
-    def authorizer(self, secret: str) -> TokenAuthorizer:
-        """Return the authorizer of a token that `refresh` has read. Raises RpcError."""
-
-
 class Resolver:
     """Resolves tokens against the state that `store` returns; `now` returns nanoseconds since the epoch."""
 
@@ -78,7 +69,7 @@ class Resolver:
         store: Callable[[], "Store"],
         now: Callable[[], int],
         replication_secret: Callable[[], str] = lambda: "",
-        remote_tokens: RemoteTokenSource | None = None,
+        remote_tokens: "RemoteTokens | None" = None,
     ) -> None:
         self.settings = settings
         self._datacenter = datacenter
@@ -120,6 +111,8 @@ class Resolver:
     def token(self, secret: str) -> ACLToken:
         """Return the token with a secret, or the anonymous token for an empty one. Raises RpcError if there is none."""
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
+        if self.remote_tokens is not None and self._is_remote(secret):
+            return self.remote_tokens.token(secret)
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
         if token is None or not self.is_valid(token):
@@ -183,7 +176,19 @@ class Resolver:
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
             return False
-        return (secret or ANONYMOUS_SECRET) not in store.acl.tokens_by_secret
+        token = store.acl.tokens_by_secret.first(secret or ANONYMOUS_SECRET)
+        # Once replication is turned off, its copies would outlive their originals.
+        return token is None or not (token.local or self.settings.token_replication)
+
+    @property
+    def has_global_tokens(self) -> bool:
+        """True if the tokens of the primary datacenter are replicated, and have arrived."""
+        return self.settings.token_replication and ANONYMOUS_ID in self._acl().tokens
+
+    @property
+    def version(self) -> int:
+        """A number that changes with every policy, role and namespace."""
+        return self._acl().version
 
     def is_local(self, secret: str) -> bool:
         """Return whether the local state is enough to resolve a token."""
@@ -214,7 +219,7 @@ class Resolver:
     async def prepare(self, secret: str) -> None:
         """Fetch a token from the primary datacenter if it cannot be resolved locally; call before `authorizer`."""
         if self.remote_tokens is not None and self._is_remote(secret):
-            await self.remote_tokens.refresh(secret)
+            await self.remote_tokens.refresh(secret, self)
 
     @property
     def is_secondary(self) -> bool:

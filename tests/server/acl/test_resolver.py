@@ -1,5 +1,7 @@
 """From a secret to what its bearer may do: on a server, and on a client that asks the servers."""
 
+import asyncio
+
 import msgspec
 import pytest
 
@@ -17,11 +19,12 @@ from model.structs.acl import (
     ACLTokenGetRequest,
     ACLTokenResponse,
 )
-from server.acl.remote import UNKNOWN_TTL, RemoteTokens
+from server.acl.remote import CALL_GRACE, UNKNOWN_TTL, RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.acl.settings import AclSettings
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
+from tests.support.waiting import until_async
 
 UNKNOWN = "deadbeef-0000-4000-8000-000000000001"
 READ_A = 'key "a" { policy = "read" }'
@@ -175,9 +178,12 @@ class Asking:
         self.server = server
         self.down = False
         self.calls = 0
+        self.responds = asyncio.Event()
+        self.responds.set()
 
     async def token(self, args: ACLTokenGetRequest) -> ACLTokenResponse:
         self.calls += 1
+        await self.responds.wait()
         if self.down:
             raise NoServers()
         reply = await dispatch(self.server, "ACL.TokenRead", args)
@@ -257,6 +263,41 @@ async def test_a_client_without_servers_follows_its_down_policy(down_policy: str
         await client.may(UNKNOWN)
 
 
+@pytest.mark.parametrize("down_policy", ["extend-cache", "async-cache"])
+async def test_calls_share_one_read_and_do_not_wait_for_servers_that_hang(
+    down_policy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("server.acl.remote.SHORT_WAIT", 3600.0)
+    monkeypatch.setattr("server.acl.remote.LONG_WAIT", 0.01 if down_policy == "extend-cache" else 3600.0)
+    server = await acl_server()
+    token = await known_token(server)
+    client = Client(server, down_policy)
+    assert await client.may(token.secret_id)
+    await server.call("ACL.TokenDelete", token_id=token.accessor_id, token=ROOT)
+    client.asking.responds.clear()
+    async with asyncio.timeout(60):
+        for client.now in (31, 32, 40):
+            assert await client.may(token.secret_id)
+            monkeypatch.setattr("server.acl.remote.LONG_WAIT", 3600.0)
+    client.asking.responds.set()
+    await until_async(lambda: not client.remote._reads)
+    with pytest.raises(RpcError, match="ACL not found"):
+        await client.may(token.secret_id)
+    assert client.asking.calls == 2
+
+
+async def test_async_cache_waits_for_a_token_that_has_not_been_used_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("server.acl.remote.SHORT_WAIT", 3600.0)
+    server = await acl_server()
+    token = await known_token(server)
+    client = Client(server, "async-cache")
+    assert await client.may(token.secret_id)
+    await server.call("ACL.TokenDelete", token_id=token.accessor_id, token=ROOT)
+    client.now = 31 + CALL_GRACE
+    with pytest.raises(RpcError, match="ACL not found"):
+        await client.may(token.secret_id)
+
+
 async def test_an_unknown_token_stays_unknown_without_servers() -> None:
     client = Client(await acl_server())
     with pytest.raises(RpcError):
@@ -276,7 +317,7 @@ async def test_the_recovery_token_needs_no_server() -> None:
 
 
 async def test_the_client_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("server.acl.remote._MAX_CACHED_TOKENS", 8)
+    monkeypatch.setattr("server.acl.remote._MAX_UNKNOWN_TOKENS", 8)
     server = await acl_server()
     token = await known_token(server)
     client = Client(server)
