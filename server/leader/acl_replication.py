@@ -38,6 +38,7 @@ from model.structs.acl import (
     ACLTokenListRequest,
 )
 from model.structs.base import Query
+from model.token_bucket import TokenBucket
 from rpc.long_poll import LongPoll, PollSettings
 from server.leader.replication_gauges import run_replication
 from server.query.context import Context
@@ -50,7 +51,9 @@ BLOCKING_WAIT = 60.0
 """Wait time of one blocking query for a list, in seconds."""
 MIN_PAUSE = 1.0
 MAX_PAUSE = 60.0
-"""Seconds between rounds: the minimum, and the maximum after failures."""
+"""Seconds between rounds: the minimum on average, and the maximum after failures."""
+BURST = 5
+"""Rounds that may follow each other at once: a script may create a policy, and then link a local token to it."""
 NAMESPACE_LAG = 2.0
 """Seconds for which a new row waits for its namespace, before the round counts as failed."""
 BATCH_SIZE = 128
@@ -141,13 +144,34 @@ class AclReplication:
         kinds = [POLICIES, ROLES, *([TOKENS] if tokens_too else [])]
         try:
             async with asyncio.TaskGroup() as tasks:
-                for kind in kinds:
-                    tasks.create_task(run_replication(f"acl-{kind.rows}", self.long_poll(kind)))
+                long_polls = [self.long_poll(kind) for kind in kinds]
+                for kind, long_poll in zip(kinds, long_polls, strict=True):
+                    tasks.create_task(run_replication(f"acl-{kind.rows}", long_poll))
+                tasks.create_task(self._refresh_on_local_changes(long_polls))
                 await self._until_namespaces_are_enabled()
                 for kind in kinds:
-                    tasks.create_task(AclReplication(self._context, ANY_NAMESPACE).long_poll(kind).run())
+                    long_polls.append(AclReplication(self._context, ANY_NAMESPACE).long_poll(kind))
+                    tasks.create_task(long_polls[-1].run())
         finally:
             acl.replication = msgspec.structs.replace(acl.replication, running=False)
+
+    async def _refresh_on_local_changes(self, long_polls: list[LongPoll[int]]) -> None:
+        """Begin a round after a change of the replication token, or of the auth methods here.
+
+        Deleting an auth method also deletes the replicated tokens of the primary's method with that name.
+        """
+        context = self._context
+
+        def read_inputs() -> tuple[str, int]:
+            return context.acl.replication_secret(), context.fsm.store.acl.methods.track(ANY_NAMESPACE, None)
+
+        last_inputs = read_inputs()
+        while True:
+            await asyncio.sleep(MIN_PAUSE)
+            if (inputs := read_inputs()) != last_inputs:
+                last_inputs = inputs
+                for long_poll in long_polls:
+                    long_poll.refresh_now()
 
     async def _until_namespaces_are_enabled(self) -> None:
         while not (store := self._context.fsm.store).namespaces.enabled:
@@ -161,6 +185,8 @@ class AclReplication:
         """
         context = self._context
         options = {"include_global": True} if kind is TOKENS else {}
+        clock = asyncio.get_running_loop().time
+        rounds = TokenBucket(1 / MIN_PAUSE, BURST, clock())
 
         async def replicate(reply: Any) -> int:
             try:
@@ -170,14 +196,13 @@ class AclReplication:
             self._update_status(last_success=self._now(), **{kind.progress: reply.index})
             if reply.results_filtered_by_acls:
                 record_failure(RpcError("the replication token lacks permission 'acl:write' in some namespaces"))
+            await asyncio.sleep(rounds.reserve(clock()))
             return int(reply.index)
 
         def record_failure(error: Exception) -> None:
             self._update_status(last_error=self._now(), last_error_message=str(error))
 
-        poll_settings = PollSettings(
-            wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE
-        )
+        poll_settings = PollSettings(wait=BLOCKING_WAIT, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE)
         description = f"the ACL {kind.rows} of the primary datacenter" + ("'s namespaces" if self._namespace else "")
         return LongPoll(
             context,
@@ -199,7 +224,7 @@ class AclReplication:
     async def _replicate(self, kind: ReplicatedKind, listed: list[Any]) -> None:
         """Make the local rows the same as those of the primary datacenter. Raises RpcError and RaftError."""
         rows = {_id(row): row for row in listed if self._covers(row)}
-        remote = {identifier: row.hash or b"" for identifier, row in rows.items()}
+        remote = {identifier: _digest(row) for identifier, row in rows.items()}
         changed, deleted = diff_hashes(self._local_hashes(kind), remote)
         for batch in _split_batches(deleted):  # First, as a new row may have the name of a deleted one.
             await propose(self._context, kind.delete, kind.delete_request(batch))
@@ -228,6 +253,14 @@ class AclReplication:
         for batch in _split_batches(list(renamed)):
             await propose(self._context, kind.put, kind.put_request([renamed[identifier] for identifier in batch]))
 
+    async def _release_secrets(self, tokens: list[Any]) -> None:
+        """Delete the tokens here that have the secrets of these, so that these can be written."""
+        holders = {token.accessor_id: self._context.fsm.store.acl.token_by_secret(token.secret_id) for token in tokens}
+        replaced = [row.accessor_id for accessor, row in holders.items() if row and row.accessor_id != accessor]
+        if replaced:
+            log.warning("deleting tokens that have the secrets of global ones: accessors=%s", replaced)
+            await propose(self._context, TOKENS.delete, TOKENS.delete_request(replaced))
+
     def _covers(self, row: Any) -> bool:
         return bool(row.namespace) == bool(self._namespace)
 
@@ -247,15 +280,17 @@ class AclReplication:
             for linked, name in ((POLICIES, "policies"), (ROLES, "roles")):
                 links = {link.id for row in rows for link in getattr(row, name, None) or ()}
                 await self._copy(linked, links - self._local_hashes(linked).keys())
+            if kind is TOKENS:
+                await self._release_secrets(rows)
             if rows:  # The linked rows may be gone there too.
                 await propose(self._context, kind.put, kind.put_request(rows))
 
     def _local_hashes(self, kind: ReplicatedKind) -> dict[str, bytes]:
         acl = self._context.fsm.store.acl
         if kind is TOKENS:
-            return {row.accessor_id: row.hash or b"" for row in acl.tokens if not row.local and self._covers(row)}
+            return {row.accessor_id: _digest(row) for row in acl.tokens if not row.local and self._covers(row)}
         rows: Iterable[Any] = acl.policies if kind is POLICIES else acl.roles
-        return {row.id: row.hash or b"" for row in rows if self._covers(row)}
+        return {row.id: _digest(row) for row in rows if self._covers(row)}
 
     async def _fetch(self, kind: ReplicatedKind, identifiers: list[str]) -> list[Any]:
         request = self._request(kind.get_request, **{kind.ids: identifiers})
@@ -274,6 +309,12 @@ class AclReplication:
             namespace=self._namespace,
             **fields,
         )
+
+
+def _digest(row: Any) -> bytes:
+    """Return the hash of a row. A token's lacks the secret, which changes if the token is deleted and created again."""
+    created = getattr(row, "create_time", None)
+    return (row.hash or b"") + (b"%d.%d" % (created.seconds, created.nanoseconds) if created else b"")
 
 
 def _id(row: Any) -> str:

@@ -13,7 +13,7 @@ from model.acl.identities import BUILTIN_POLICIES
 from model.acl.namespace_rules import check_policy_rules
 from model.acl.rules import RulesError, parse_rules
 from model.commands import CommandType
-from model.errors import InvalidAccessLevel, InvalidACLResource, RpcError
+from model.errors import InvalidAccessLevel, InvalidACLResource, PermissionDenied, RpcError
 from model.go.text import go_quote
 from model.names import AclName
 from model.store.watches import Watch
@@ -88,10 +88,15 @@ def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch
 
 @read("ACL.PolicyResolve")
 def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
-    """Return the policies with these IDs that belong to the request's token."""
+    """Return the policies with these IDs that belong to the request's token.
+
+    Any other ID is refused: Consul's agents would cache that the policy is missing, for all tokens.
+    """
     token = token_of_default(context, args)
     requested_ids = frozenset(args.policy_ids or ())
     policies = [policy for policy in context.acl.policies(token) if policy.id in requested_ids]
+    if len(policies) < len(requested_ids):
+        raise PermissionDenied()
     return ACLPolicyBatchResponse(policies=policies, index=context.fsm.store.acl.policies.track("", watch))
 
 

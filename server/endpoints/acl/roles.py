@@ -5,7 +5,7 @@ import msgspec
 from model.acl.hashes import role_hash
 from model.acl.templates import templated_policies
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import PermissionDenied, RpcError
 from model.names import AclName
 from model.store.watches import Watch
 from model.structs.acl import (
@@ -81,10 +81,12 @@ def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | No
 
 @read("ACL.RoleResolve")
 def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
-    """Return the roles with these IDs that belong to the request's token."""
+    """Return the roles with these IDs that belong to the request's token. Others are refused, as with policies."""
     token = token_of_default(context, args)
     requested_ids = frozenset(args.role_ids or ())
     roles = [role for role in context.acl.roles(token) if role.id in requested_ids]
+    if len(roles) < len(requested_ids):
+        raise PermissionDenied()
     return ACLRoleBatchResponse(roles=roles, index=context.fsm.store.acl.roles.track("", watch))
 
 

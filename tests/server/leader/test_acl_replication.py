@@ -6,14 +6,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from model.errors import RpcError
-from model.structs.acl import ACLLink, ACLRole, ACLToken, ACLTokenSetRequest
+from model.errors import NoPathToDatacenter, PermissionDenied, RpcError
+from model.structs.acl import (
+    ACLLink,
+    ACLPolicyBatchGetRequest,
+    ACLRole,
+    ACLRoleBatchGetRequest,
+    ACLToken,
+    ACLTokenSetRequest,
+)
 from model.structs.kv import KeyRequest
 from server.acl.remote import CALL_GRACE, RemoteTokens
 from server.leader.acl_replication import POLICIES, TOKENS, AclReplication, diff_hashes
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl.teams import team_server
-from tests.server.endpoints.acl_server import ROOT, acl_server
+from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.leader.acl_secondary import Secondary
 from tests.support.namespaces import create_command
 from tests.support.waiting import until_async
@@ -152,6 +159,62 @@ async def test_a_blocking_read_rechecks_its_token() -> None:
                 await waiting
         else:
             assert (await waiting).known_leader
+
+
+def without_token_replication(primary: AclServer) -> Secondary:
+    """Return a secondary that resolves tokens in its `primary`, which is down while it is None."""
+    server = Secondary(primary)
+    server.acl.settings = server.acl.settings._replace(token_replication=False)
+
+    async def ask(request: Any) -> Any:
+        if server.primary is None:
+            raise NoPathToDatacenter()
+        return await dispatch(primary, "ACL.TokenRead", request)
+
+    server.acl.remote_tokens = RemoteTokens(server.acl.settings, "dc2", "dc1", ask, lambda: 0.0)
+    return server
+
+
+async def test_a_replicated_change_of_a_policy_applies_to_cached_tokens_during_an_outage() -> None:
+    primary = await acl_server()
+    policy = await primary.policy("a", 'key "a" { policy = "read" }')
+    secret = (await primary.token("a")).secret_id
+    server = without_token_replication(primary)
+    await server.acl.prepare(secret)
+    changed = msgspec.structs.replace(policy, rules='key "b" { policy = "read" }')
+    await primary.call("ACL.PolicySet", policy=changed, token=ROOT)
+    await server.copy(POLICIES)
+    server.primary = None  # type: ignore[assignment]
+    await server.acl.prepare(secret)
+    assert [server.acl.authorizer(secret).key_read(key) for key in "ab"] == [False, True]
+
+
+async def test_consuls_agents_resolve_only_the_links_of_a_token_that_is_not_replicated() -> None:
+    primary = await acl_server()
+    own, other = [await primary.policy(name, "") for name in "ab"]
+    role = await primary.call("ACL.RoleSet", role=ACLRole(name="r"), token=ROOT)
+    secret = (await primary.token("a")).secret_id
+    server = without_token_replication(primary)
+    await server.copy(POLICIES)
+    reply = await dispatch(server, "ACL.PolicyResolve", ACLPolicyBatchGetRequest(policy_ids=[own.id], token=secret))
+    assert [policy.name for policy in reply.policies] == ["a"]
+    with pytest.raises(PermissionDenied):
+        await dispatch(server, "ACL.PolicyResolve", ACLPolicyBatchGetRequest(policy_ids=[other.id], token=secret))
+    with pytest.raises(PermissionDenied):
+        await dispatch(server, "ACL.RoleResolve", ACLRoleBatchGetRequest(role_ids=[role.id], token=secret))
+
+
+async def test_a_token_that_is_created_again_gets_its_new_secret() -> None:
+    primary = await acl_server()
+    old = await primary.token()
+    secondary = Secondary(primary)
+    await secondary.copy()
+    await primary.call("ACL.TokenDelete", token_id=old.accessor_id, token=ROOT)
+    primary.now_nanoseconds = lambda: (old.create_time.seconds + 1) * 10**9  # type: ignore[method-assign]
+    new = await primary.call("ACL.TokenSet", acl_token=ACLToken(accessor_id=old.accessor_id), create=True, token=ROOT)
+    assert new.hash == old.hash
+    await secondary.copy()
+    assert [secondary.store.acl.token_by_secret(token.secret_id) is None for token in (old, new)] == [True, False]
 
 
 async def test_a_row_can_be_replaced_by_another_of_the_same_name() -> None:
