@@ -105,15 +105,16 @@ def parse_rules(text: str, with_namespaces: bool = False) -> Rules:
     return rules
 
 
-def parse_stored_rules(text: str) -> Rules:
+def parse_stored_rules(text: str, default_allow: bool = False) -> Rules:
     """Parse the rules of a previously accepted policy, skipping those that are now invalid. Raises RulesError.
 
-    Earlier versions ignored some rules, and so accepted policies that contained invalid ones.
+    Earlier versions ignored some rules, and so accepted policies that contained invalid ones. See
+    `_parse_resources` for `default_allow`.
     """
-    return _parse(text, True)[0]
+    return _parse(text, True, default_allow)[0]
 
 
-def _parse(text: str, with_namespaces: bool) -> tuple[Rules, list[RulesError]]:
+def _parse(text: str, with_namespaces: bool, default_allow: bool = False) -> tuple[Rules, list[RulesError]]:
     """Return the valid rules of a text, and the errors of the others. Raises RulesError when it cannot be
     parsed.
     """
@@ -128,7 +129,7 @@ def _parse(text: str, with_namespaces: bool) -> tuple[Rules, list[RulesError]]:
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
     by_name = _fold_keys(parsed)
-    _parse_resources(rules, by_name, problems)
+    _parse_resources(rules, by_name, problems, default_allow)
     if with_namespaces:
         _parse_namespaces(rules, by_name, problems)
         _parse_partitions(rules, by_name, problems)
@@ -142,22 +143,39 @@ def _fold_keys(body: dict[str, Any]) -> dict[str, list[Any]]:
     return by_name
 
 
-def _parse_resources(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
+def _parse_resources(
+    rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError], default_allow: bool = True
+) -> None:
+    """Add the rules for resources.
+
+    Consul accepts two forms that grant nothing there: a block without a label, and a cluster-wide level with capitals.
+    They count as denials, and with `default_allow` also as other levels, which then only restrict.
+    """
+    ineffective = empty_rules()
     for name in CLUSTER_RESOURCES:
         for value in by_name.get(name, ()):
+            has_capitals = isinstance(value, str) and value != value.lower()
             with _collect_errors(problems):
-                _parse_cluster_rule(rules, name, value)
+                _parse_cluster_rule(ineffective if has_capitals else rules, name, value)
     for kind in NAMED_RESOURCES:
         for suffix in ("", "_prefix"):
             for label, body in _labelled_blocks(by_name.get(kind + suffix), kind + suffix, problems):
                 with _collect_errors(problems):
-                    _parse_named_rule(rules, kind, suffix, label, body)
+                    _parse_named_rule(ineffective if label is None else rules, kind, suffix, label or "", body)
+    for name, level in ineffective.cluster.items():
+        if level is Level.DENY or (default_allow and name != "acl"):  # The default policy never allows "acl".
+            _add_grant(rules.cluster, name, level)
+    for resource, grants in ineffective.named.items():
+        for source, target in zip(grants, rules.named[resource], strict=True):
+            if "" in source and (default_allow or source[""] is Level.DENY):
+                _add_grant(target, "", source[""])
 
 
 def _parse_partitions(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
     """Add the rules for the only partition; those outside a namespace's block are for the namespace `default`."""
     for keyword in ("partition", "partition_prefix"):
-        for label, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+        for given, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+            label = given or ""
             inner_by_name, inner = _fold_keys(body), empty_rules()
             if label != DEFAULT_PARTITION and not (keyword != "partition" and DEFAULT_PARTITION.startswith(label)):
                 problems.append(RulesError(f"Invalid rules: {partition_problem(label or keyword)}"))
@@ -177,7 +195,8 @@ def _refuse_nested(by_name: dict[str, list[Any]], kinds: Iterable[str], where: s
 
 def _parse_namespaces(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
     for keyword in ("namespace", "namespace_prefix"):
-        for label, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+        for given, body in _labelled_blocks(by_name.get(keyword), keyword, problems):
+            label = given or ""
             block = Block(label, keyword == "namespace_prefix")
             if not (is_valid_name(label) or (block.is_prefix and is_valid_name(f"{label}a"))):
                 problems.append(RulesError(f"Invalid rules: {block}: no namespace can have such a name"))
@@ -260,8 +279,8 @@ def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, bod
     _add_grant(getattr(rules.named["intention"], "prefix" if suffix else "exact"), label, granted)
 
 
-def _labelled_blocks(value: Any, where: str, problems: list[RulesError]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the labelled blocks under one key: label and body. Anything else is added to the problems."""
+def _labelled_blocks(value: Any, where: str, problems: list[RulesError]) -> Iterator[tuple[str | None, dict[str, Any]]]:
+    """Yield the blocks under one key: label, or None, and body. Anything else is added to the problems."""
     if value is None:
         return
     if isinstance(value, list):
@@ -277,12 +296,12 @@ def _labelled_blocks(value: Any, where: str, problems: list[RulesError]) -> Iter
                 else:
                     problems.append(RulesError(f"Failed to parse ACL rules: {where}.{label}: expected a block"))
     elif value:
-        yield "", value  # A block without a label.
+        yield None, value
 
 
 def _to_string(value: Any, where: str) -> str:
-    if isinstance(value, str):
-        return value
+    if isinstance(value, str | None):
+        return value or ""
     if isinstance(value, int | float) and not isinstance(value, bool):
         return str(value)
     raise RulesError(f"Failed to parse ACL rules: {where}: expected a text")

@@ -40,12 +40,13 @@ _parse = lru_cache(_MAX_CACHED_POLICIES)(parse_stored_rules)
 _LONG_RULES = 16 << 10
 """Rules longer than this many characters are not parsed on the event loop."""
 _MAX_CACHED_LONG_RULES = 64
-_parsed_long_rules: dict[str, Rules] = {}
+_parsed_long_rules: dict[tuple[str, bool], Rules] = {}
 
 
-def _cached_rules(text: str) -> Rules:
+def _cached_rules(text: str, default_allow: bool) -> Rules:
     """Return the parsed rules of a policy. Raises RulesError."""
-    return _parsed_long_rules.get(text) or _parse(text) if len(text) > _LONG_RULES else _parse(text)
+    parsed = _parsed_long_rules.get((text, default_allow)) if len(text) > _LONG_RULES else None
+    return parsed or _parse(text, default_allow)
 
 
 class ConfiguredToken(NamedTuple):
@@ -110,9 +111,9 @@ class Resolver:
 
     def token(self, secret: str) -> ACLToken:
         """Return the token with a secret, or the anonymous token for an empty one. Raises RpcError if there is none."""
-        token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         if self.remote_tokens is not None and self._is_remote(secret):
             return self.remote_tokens.token(secret)
+        token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
         if token is None or not self.is_valid(token):
@@ -209,12 +210,13 @@ class Resolver:
         if token is None:
             return
         for policy in (*self.policies(token), *self.policies(self._acl().namespace_defaults(token.namespace))):
-            if len(policy.rules) > _LONG_RULES and policy.rules not in _parsed_long_rules:
+            key = policy.rules, self.settings.default_allow
+            if len(policy.rules) > _LONG_RULES and key not in _parsed_long_rules:
                 with contextlib.suppress(RulesError, Unanswered):
-                    rules = await run_or_offload(partial(parse_stored_rules, policy.rules))
+                    rules = await run_or_offload(partial(parse_stored_rules, *key))
                     if len(_parsed_long_rules) >= _MAX_CACHED_LONG_RULES:
                         _parsed_long_rules.clear()
-                    _parsed_long_rules[policy.rules] = rules
+                    _parsed_long_rules[key] = rules
 
     async def prepare(self, secret: str) -> None:
         """Fetch a token from the primary datacenter if it cannot be resolved locally; call before `authorizer`."""
@@ -281,10 +283,10 @@ def authorizer_of(token: ACLTokenResponse, datacenter: str, default_allow: bool)
     """Return the permissions of an expanded token in a datacenter. Raises RpcError."""
     row, has_namespaces = token.found_token, token.has_namespaces
     assert row is not None
-    rules = merge_rules(_applicable_rules(token.expanded_policies or (), datacenter, has_namespaces))
+    rules = merge_rules(_applicable_rules(token.expanded_policies or (), datacenter, has_namespaces, default_allow))
     defaults = None
     if token.default_policies:
-        defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces))
+        defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces, default_allow))
     return TokenAuthorizer(
         row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces, row.service_account
     )
@@ -301,11 +303,13 @@ def _merge_datacenters(policies: list[ACLPolicy]) -> Iterable[ACLPolicy]:
     return merged.values()
 
 
-def _applicable_rules(policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool) -> Iterator[Rules]:
+def _applicable_rules(
+    policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool, default_allow: bool
+) -> Iterator[Rules]:
     for policy in policies:
         if policy.datacenters and datacenter not in policy.datacenters:
             continue
         try:
-            yield effective_rules(policy, _cached_rules(policy.rules), has_namespaces)
+            yield effective_rules(policy, _cached_rules(policy.rules, default_allow), has_namespaces)
         except RulesError as error:  # Written by a version that accepted it.
             raise RpcError(f"failed to parse the rules of policy {go_quote(policy.name)}: {error}") from None

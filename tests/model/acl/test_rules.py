@@ -187,6 +187,15 @@ def test_a_denial_never_vanishes_behind_another_rule(text: str) -> None:
     assert parse_rules(text).named["key"].prefix == {"secret/": Level.DENY, "": Level.WRITE}
 
 
+@pytest.mark.parametrize("default_allow", [False, True])
+def test_forms_that_grant_nothing_in_consul_only_restrict(default_allow: bool) -> None:
+    text = 'acl = "WRITE" mesh = "DENY" operator = "Read" key_prefix { policy="deny" } node_prefix { policy="read" }'
+    rules = parse_stored_rules(text, default_allow)
+    assert rules.cluster == {"mesh": Level.DENY} | ({"operator": Level.READ} if default_allow else {})
+    assert rules.named["key"].prefix == {"": Level.DENY}
+    assert rules.named["node"].prefix == ({"": Level.READ} if default_allow else {})
+
+
 def test_stored_rules_are_read_although_one_is_wrong() -> None:
     text = '{"key": {"a": {"policy": "nonsense"}}, "key": {"b": {"policy": "read"}}, "Operator": "x", "node": 5}'
     with pytest.raises(RulesError):
