@@ -30,8 +30,13 @@ _THROTTLED = re.compile(rb"<Code>(Throttling|ThrottlingException|RequestLimitExc
 _HEADER_NAME = re.compile(r"[A-Za-z0-9-]{1,100}", re.ASCII)
 _HEADER_VALUE = re.compile(r"[\x20-\x7e]*")
 _ALLOWED_HEADERS = frozenset(
-    ("authorization", "content-length", "content-type", "host", "accept-encoding", "user-agent", SERVER_ID_HEADER)
+    (
+        *("authorization", "content-length", "content-type", "host", "accept-encoding", "user-agent", SERVER_ID_HEADER),
+        *("x-amz-algorithm", "x-amz-content-sha256", "x-amz-credential", "x-amz-date", "x-amz-security-token"),
+        *("x-amz-signature", "x-amz-signedheaders", "amz-sdk-invocation-id", "amz-sdk-request", "x-amzn-trace-id"),
+    )
 )
+"""The headers of HTTP, of AWS's signatures, and those that AWS's SDKs add."""
 _DERIVED_HEADERS = frozenset(("host", "content-length"))
 """Headers that follow from the address and the body, and so are not forwarded."""
 _NAME = r"[A-Za-z0-9+=,.@_-]+"
@@ -157,9 +162,7 @@ def _parse_headers(settings: AwsSettings, raw_headers: dict[str, Any]) -> dict[s
         key = name.lower()
         if not isinstance(value, str) or not _HEADER_VALUE.fullmatch(value) or not _HEADER_NAME.fullmatch(name):
             raise LoginRefused("invalid token: a header is malformed or does not have exactly one value")
-        if not (
-            key in _ALLOWED_HEADERS or key in settings.allowed_headers or key.startswith(("x-amz-", _ENTITY_PREFIX))
-        ):
+        if not (key in _ALLOWED_HEADERS or key in settings.allowed_headers or key.startswith(_ENTITY_PREFIX)):
             raise LoginRefused(f"invalid token: header {name} is not allowed")
         if key in headers:
             raise LoginRefused(f"invalid token: header {name} appears twice")

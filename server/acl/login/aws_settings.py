@@ -63,20 +63,16 @@ def read_settings(config: dict[str, Any] | None) -> AwsSettings:
         _check_arn(arn, config_fields.enable_details)
     if config_fields.entity_tags and not config_fields.enable_details:
         raise InvalidSettings("Must set EnableIAMEntityDetails=true to use IAMEntityTags")
-    if len(set(config_fields.entity_tags or ())) < len(config_fields.entity_tags or ()):
-        raise InvalidSettings("IAMEntityTags names a tag twice")
     for setting, url in (("STSEndpoint", config_fields.sts_endpoint), ("IAMEndpoint", config_fields.iam_endpoint)):
         message = find_url_problem(url) if url else ""
         if message:
             raise InvalidSettings(f"{setting} is invalid: {message}")
-    if config_fields.max_retries < 0:
-        raise InvalidSettings("MaxRetries must be greater than or equal to 0")
     return AwsSettings(
         arns=tuple(config_fields.bound_arns),
         details=config_fields.enable_details,
         tags=tuple(config_fields.entity_tags or ()),
         server_id=config_fields.server_id,
-        retries=min(config_fields.max_retries, MAX_RETRIES),
+        retries=max(0, min(config_fields.max_retries, MAX_RETRIES)),
         iam_endpoint=config_fields.iam_endpoint,
         sts_endpoint=config_fields.sts_endpoint,
         allowed_headers=frozenset(name.lower() for name in config_fields.allowed_headers or ()),
@@ -84,18 +80,13 @@ def read_settings(config: dict[str, Any] | None) -> AwsSettings:
 
 
 def _check_arn(arn: str, details: bool) -> None:
+    """Check the form of an ARN. One that can match no role or user is valid: it must not stop the logins of others."""
     problem = f"BoundIAMPrincipalARNs: {arn!r} "
-    parts = arn.split(":")
-    if len(parts) != 6 or parts[0] != "arn" or not parts[1] or parts[2] != "iam" or not parts[4]:
+    parts = arn.split(":", 5)
+    if len(parts) != 6 or parts[0] != "arn" or parts[2] not in ("iam", "sts"):
         raise InvalidSettings(f"{problem}is not the ARN of an IAM role or user")
     if WILDCARD in arn:
         if not details:
             raise InvalidSettings("Must set EnableIAMEntityDetails=true to use wildcards in BoundIAMPrincipalARNs")
         if arn.count(WILDCARD) > 1 or not arn.endswith(WILDCARD):
             raise InvalidSettings(f"{problem}may have one wildcard, at its end")
-        return
-    kind, _, path = parts[5].partition("/")
-    if kind not in ("role", "user") or not path or path.endswith("/"):
-        raise InvalidSettings(f"{problem}is not the ARN of an IAM role or user")
-    if not details and "/" in path:
-        raise InvalidSettings(f"{problem}has a path, for which EnableIAMEntityDetails=true is needed")

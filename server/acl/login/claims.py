@@ -68,7 +68,7 @@ def _to_string(value: Any) -> str | None:
 
 
 def _to_strings(claim: str, value: Any) -> Iterator[str]:
-    """Iterate over the entries of a list; a scalar value is a list of one."""
+    """Iterate over the entries of a list, without empty strings; a scalar value is a list of one."""
     entries = value if isinstance(value, list) else [value]
     if len(entries) > MAX_VALUES or isinstance(value, dict):
         raise LoginRefused(f'"{claim}" list claim could not be converted to string list')
@@ -76,7 +76,8 @@ def _to_strings(claim: str, value: Any) -> Iterator[str]:
         string = _to_string(entry)
         if string is None:
             raise LoginRefused(f'value in "{claim}" list claim could not be parsed as string')
-        yield string
+        if string:
+            yield string
 
 
 def _go_type_name(value: Any) -> str:

@@ -49,6 +49,7 @@ MAX_REQUESTS = 32
 """Maximum concurrent requests."""
 _RETRY_DELAY = 0.2
 """Seconds before the first retry of a request to AWS; doubled each time."""
+_WITHOUT_WHITESPACE = str.maketrans("", "", " \t\r\n")
 
 
 class BrowserLogin(NamedTuple):
@@ -181,6 +182,7 @@ class Verifier:
         return settings, oidc.parse_provider(issuer_keys.document)
 
     async def _claims(self, method: ACLAuthMethod, settings: JwtSettings, bearer_token: str) -> dict[str, Any]:
+        bearer_token = bearer_token.translate(_WITHOUT_WHITESPACE)  # One from a file often ends with a newline.
         if settings.keys:
             return jwt.verify_by_keys(settings, bearer_token, self._now())
         token = jwt.parse_remote(bearer_token)

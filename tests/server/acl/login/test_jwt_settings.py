@@ -131,21 +131,14 @@ ARN = "arn:aws:iam::123456789012:role/web"
         ({}, "BoundIAMPrincipalARNs is required and must have at least 1 entry"),
         ({"BoundIAMPrincipalARNs": ["web"]}, "is not the ARN of an IAM role or user"),
         ({"BoundIAMPrincipalARNs": ["arn:aws:s3::1:role/web"]}, "is not the ARN of an IAM role or user"),
-        ({"BoundIAMPrincipalARNs": ["arn:aws:iam::1:group/web"]}, "is not the ARN of an IAM role or user"),
         ({"BoundIAMPrincipalARNs": ["arn:aws:iam::1:*"]}, "Must set EnableIAMEntityDetails=true to use wildcards"),
-        ({"BoundIAMPrincipalARNs": ["arn:aws:iam::1:role/a/b"]}, "has a path"),
         (
             {"BoundIAMPrincipalARNs": ["arn:aws:iam::1:*/x*"], "EnableIAMEntityDetails": True},
             "may have one wildcard, at its end",
         ),
         ({"BoundIAMPrincipalARNs": [ARN], "IAMEntityTags": ["a"]}, "Must set EnableIAMEntityDetails=true to use IAM"),
-        (
-            {"BoundIAMPrincipalARNs": [ARN], "EnableIAMEntityDetails": True, "IAMEntityTags": ["a", "a"]},
-            "IAMEntityTags names a tag twice",
-        ),
         ({"BoundIAMPrincipalARNs": [ARN], "STSEndpoint": "ftp://x/"}, "STSEndpoint is invalid"),
         ({"BoundIAMPrincipalARNs": [ARN], "IAMEndpoint": "x"}, "IAMEndpoint is invalid"),
-        ({"BoundIAMPrincipalARNs": [ARN], "MaxRetries": -1}, "MaxRetries must be"),
         ({"BoundIAMPrincipalARNs": [ARN], "Nope": 1}, "'' has invalid keys: Nope"),
     ],
 )
