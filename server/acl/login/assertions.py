@@ -24,13 +24,18 @@ def check_assertion(assertion: str, shape: Shape) -> None:
 
 
 def require_assertions(assertions: Iterable[str], identity: Identity, request: dict[str, str]) -> None:
-    """Raise LoginRefused unless all assertions hold for an identity; `request` has the `VARIABLES`."""
+    """Raise LoginRefused unless all assertions hold for an identity; `request` has the `VARIABLES`.
+
+    Node names ignore case, so an assertion may hold for the values as they are, or in lower case.
+    """
     for name, value in request.items():
         if not _SAFE_VALUE.fullmatch(value):  # It would become a part of the filter.
             raise LoginRefused(f"invalid {name}: only letters, digits, dots, dashes and underscores are allowed")
+    spellings = request, {name: value.lower() for name, value in request.items()}
     for assertion in assertions:
         try:
-            is_true = compile_filter(interpolate(assertion, request), type(identity.fields))(identity.fields)
+            filters = [compile_filter(interpolate(assertion, values), type(identity.fields)) for values in spellings]
+            is_true = any(matches(identity.fields) for matches in filters)
         except (FilterError, hil.HilError) as error:
             raise LoginRefused(f"the assertion {assertion!r} cannot be evaluated: {error}") from None
         if not is_true:

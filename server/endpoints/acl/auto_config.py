@@ -5,22 +5,24 @@ import logging
 import msgspec
 
 from mesh.naming import AgentIdentity
-from model.errors import ConnectDisabled, PermissionDenied, RpcError
+from model.acl.hashes import token_hash
+from model.commands import CommandType
+from model.errors import ACLNotFound, ConnectDisabled, PermissionDenied, RpcError
 from model.go.text import go_quote
+from model.go.time import GoTime
 from model.names import NodeName
 from model.namespaces import DEFAULT_PARTITION
-from model.structs.acl import ACLNodeIdentity, ACLToken
+from model.structs.acl import ACLNodeIdentity, ACLToken, ACLTokenBatchSetRequest
 from model.structs.auto_config import AutoConfigRequest, AutoConfigResponse, AutoConfigTokens
 from model.structs.catalog_rpc import DCSpecificRequest
 from server.acl.login.assertions import require_assertions
 from server.acl.login.errors import InvalidSettings, LoginRefused
 from server.certificate_authority.authority import LeafIdentity
-from server.endpoints.acl.tokens import create_token
-from server.endpoints.acl.validation import normalize_node_identities
+from server.endpoints.acl.validation import generate_id
 from server.endpoints.mesh import connect_ca
 from server.query.context import Context
 from server.query.registry import write
-from server.state.acl import is_expired
+from server.query.writes import propose
 
 log = logging.getLogger("lictor.auto_config")
 
@@ -56,13 +58,11 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         gossip = msgspec.structs.replace(settings.gossip, retry_join=context.join_addresses(args.segment))
     settings = msgspec.structs.replace(settings, node_name=args.node, gossip=gossip)
     acl = settings.acl
-    needs_token = acl is not None and acl.enabled and not _is_valid_token(context, args.consul_token)
-    agent_identity = ACLNodeIdentity(node_name=args.node, datacenter=context.datacenter)
-    if needs_token:
-        normalize_node_identities([agent_identity], "token")  # Reject invalid names first.
     certificate = await context.ca.sign(args.csr, check, any_trust_domain=True) if args.csr else None
     if acl is not None and acl.enabled:
-        secret = await _create_agent_token(context, agent_identity) if needs_token else args.consul_token
+        secret = args.consul_token
+        if not await _is_agent_token(context, secret, args.node):
+            secret = await _create_agent_token(context, args.node)
         acl = msgspec.structs.replace(acl, tokens=AutoConfigTokens(agent=secret))
         settings = msgspec.structs.replace(settings, acl=acl)
     log.info("configured an agent through auto_config: node=%s", args.node)
@@ -74,16 +74,31 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
     )
 
 
-def _is_valid_token(context: Context, secret_id: str) -> bool:
-    """Return whether an agent can keep its current token, which may have been deleted."""
-    if secret_id and context.acl.remote_tokens is not None:
-        return True  # It may belong to the primary datacenter.
-    token = context.fsm.store.acl.token_by_secret(secret_id)
-    return token is not None and not is_expired(token, context.now_nanoseconds())
+async def _is_agent_token(context: Context, secret: str, node: str) -> bool:
+    """Return whether an agent can keep its current token, which may have been deleted, or be for another node."""
+    if not secret:
+        return False
+    await context.acl.prepare(secret)
+    try:
+        return context.acl.authorizer(secret).allowed("node", "write", node)
+    except ACLNotFound:
+        return False
 
 
-async def _create_agent_token(context: Context, node_identity: ACLNodeIdentity) -> str:
-    """Create a token that lets the agent act as its own node only; returns its secret."""
-    description = f"Auto Config Token for Node {go_quote(node_identity.node_name)}"
-    token = ACLToken(description=description, local=True, node_identities=[node_identity])
-    return (await create_token(context, token)).secret_id
+async def _create_agent_token(context: Context, node: str) -> str:
+    """Create a token that lets the agent act as its own node only; returns its secret.
+
+    Unlike the node identities of the API, this one may have dots and capitals. `require_assertions` has checked it.
+    """
+    acl = context.fsm.store.acl
+    token = ACLToken(
+        accessor_id=generate_id(context, acl.tokens),
+        secret_id=generate_id(context, acl.tokens_by_secret),
+        description=f"Auto Config Token for Node {go_quote(node)}",
+        local=True,
+        node_identities=[ACLNodeIdentity(node_name=node, datacenter=context.datacenter)],
+        create_time=GoTime.from_unix_nanoseconds(context.now_nanoseconds()),
+    )
+    token = msgspec.structs.replace(token, hash=token_hash(token))
+    await propose(context, CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[token]), [token])
+    return token.secret_id

@@ -21,6 +21,11 @@ def test_an_identity_must_satisfy_the_assertions() -> None:
         require_assertions(MATCHING, WEB, request("web-2"))
 
 
+@pytest.mark.parametrize("claim", ["web-1", "Web-1"])
+def test_a_node_name_matches_as_it_is_and_in_lower_case(claim: str) -> None:
+    require_assertions(MATCHING, Identity(JwtFields(value={"node_name": claim}), {}), request("Web-1"))
+
+
 def test_a_request_cannot_inject_into_the_filter() -> None:
     with pytest.raises(LoginRefused, match="invalid node"):
         require_assertions(MATCHING, WEB, request('x" or value.node_name != "'))

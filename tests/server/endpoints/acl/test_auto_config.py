@@ -40,12 +40,20 @@ async def test_an_agent_keeps_its_token_until_it_is_deleted() -> None:
     assert [one.secret_id for one in server.store.acl.tokens.rows()] == [second]
 
 
+async def test_a_renamed_agent_gets_a_token_for_its_new_name() -> None:
+    server = Configuring()
+    await server.ca.initialize()
+    server.acl.settings = server.acl.settings._replace(default_allow=False)
+    second = await server.introduce("web-2", await server.introduce("web-1"))
+    assert server.acl.authorizer(second).allowed("node", "write", "web-2")
+
+
 async def test_no_certificate_is_signed_for_a_node_that_can_have_no_token() -> None:
     server = Configuring()
     await server.ca.initialize()
     signed = server.store.indexes.get("connect-ca-leaf-certs")
-    with pytest.raises(RpcError, match="Node identity has an invalid name"):
-        await server.introduce("Web.example.com")
+    with pytest.raises(RpcError, match="invalid node"):
+        await server.introduce("web+1")
     assert server.store.indexes.get("connect-ca-leaf-certs") == signed
 
 
