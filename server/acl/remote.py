@@ -7,7 +7,6 @@ outdated result while the token is read in the background.
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
@@ -142,7 +141,8 @@ class RemoteTokens:
         replicated = replica.expand(cached.row) if cached.row is not None else None
         if replicated is not None and replicated != cached.replicated:
             authorizer = authorizer_of(replicated, self._datacenter, self._settings.default_allow)
-            cached = cached._replace(authorizer=authorizer, at=-math.inf, replicated=replicated)
+            at = min(cached.at, self._clock() - self._settings.token_ttl)
+            cached = cached._replace(authorizer=authorizer, at=at, replicated=replicated)
         return cached._replace(version=replica.version)
 
     def _timeout_for(self, cached: CachedToken | None) -> float | None:
