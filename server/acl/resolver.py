@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -22,6 +22,7 @@ from server.acl.token_authorizer import TokenAuthorizer
 from server.state.acl import Acl, is_expired
 
 if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
+    from server.acl.remote import RemoteTokens
     from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
@@ -39,12 +40,13 @@ _parse = lru_cache(_MAX_CACHED_POLICIES)(parse_stored_rules)
 _LONG_RULES = 16 << 10
 """Rules longer than this many characters are not parsed on the event loop."""
 _MAX_CACHED_LONG_RULES = 64
-_parsed_long_rules: dict[str, Rules] = {}
+_parsed_long_rules: dict[tuple[str, bool], Rules] = {}
 
 
-def _cached_rules(text: str) -> Rules:
+def _cached_rules(text: str, default_allow: bool) -> Rules:
     """Return the parsed rules of a policy. Raises RulesError."""
-    return _parsed_long_rules.get(text) or _parse(text) if len(text) > _LONG_RULES else _parse(text)
+    parsed = _parsed_long_rules.get((text, default_allow)) if len(text) > _LONG_RULES else None
+    return parsed or _parse(text, default_allow)
 
 
 class ConfiguredToken(NamedTuple):
@@ -58,16 +60,6 @@ class ConfiguredToken(NamedTuple):
         return TokenAuthorizer(self.accessor, self.rules, default_allow=False, has_namespaces=True)
 
 
-class RemoteTokenSource(Protocol):
-    """The interface of `server.acl.remote.RemoteTokens`."""
-
-    async def refresh(self, secret: str) -> None:
-        """Read a token's permissions."""
-
-    def authorizer(self, secret: str) -> TokenAuthorizer:
-        """Return the authorizer of a token that `refresh` has read. Raises RpcError."""
-
-
 class Resolver:
     """Resolves tokens against the state that `store` returns; `now` returns nanoseconds since the epoch."""
 
@@ -78,7 +70,7 @@ class Resolver:
         store: Callable[[], "Store"],
         now: Callable[[], int],
         replication_secret: Callable[[], str] = lambda: "",
-        remote_tokens: RemoteTokenSource | None = None,
+        remote_tokens: "RemoteTokens | None" = None,
     ) -> None:
         self.settings = settings
         self._datacenter = datacenter
@@ -119,6 +111,8 @@ class Resolver:
 
     def token(self, secret: str) -> ACLToken:
         """Return the token with a secret, or the anonymous token for an empty one. Raises RpcError if there is none."""
+        if self.remote_tokens is not None and self._is_remote(secret):
+            return self.remote_tokens.token(secret)
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
@@ -183,7 +177,19 @@ class Resolver:
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
             return False
-        return (secret or ANONYMOUS_SECRET) not in store.acl.tokens_by_secret
+        token = store.acl.tokens_by_secret.first(secret or ANONYMOUS_SECRET)
+        # Once replication is turned off, its copies would outlive their originals.
+        return token is None or not (token.local or self.settings.token_replication)
+
+    @property
+    def has_global_tokens(self) -> bool:
+        """True if the tokens of the primary datacenter are replicated, and have arrived."""
+        return self.settings.token_replication and ANONYMOUS_ID in self._acl().tokens
+
+    @property
+    def version(self) -> int:
+        """A number that changes with every policy, role and namespace."""
+        return self._acl().version
 
     def is_local(self, secret: str) -> bool:
         """Return whether the local state is enough to resolve a token."""
@@ -204,17 +210,18 @@ class Resolver:
         if token is None:
             return
         for policy in (*self.policies(token), *self.policies(self._acl().namespace_defaults(token.namespace))):
-            if len(policy.rules) > _LONG_RULES and policy.rules not in _parsed_long_rules:
+            key = policy.rules, self.settings.default_allow
+            if len(policy.rules) > _LONG_RULES and key not in _parsed_long_rules:
                 with contextlib.suppress(RulesError, Unanswered):
-                    rules = await run_or_offload(partial(parse_stored_rules, policy.rules))
+                    rules = await run_or_offload(partial(parse_stored_rules, *key))
                     if len(_parsed_long_rules) >= _MAX_CACHED_LONG_RULES:
                         _parsed_long_rules.clear()
-                    _parsed_long_rules[policy.rules] = rules
+                    _parsed_long_rules[key] = rules
 
     async def prepare(self, secret: str) -> None:
         """Fetch a token from the primary datacenter if it cannot be resolved locally; call before `authorizer`."""
         if self.remote_tokens is not None and self._is_remote(secret):
-            await self.remote_tokens.refresh(secret)
+            await self.remote_tokens.refresh(secret, self)
 
     @property
     def is_secondary(self) -> bool:
@@ -276,10 +283,10 @@ def authorizer_of(token: ACLTokenResponse, datacenter: str, default_allow: bool)
     """Return the permissions of an expanded token in a datacenter. Raises RpcError."""
     row, has_namespaces = token.found_token, token.has_namespaces
     assert row is not None
-    rules = merge_rules(_applicable_rules(token.expanded_policies or (), datacenter, has_namespaces))
+    rules = merge_rules(_applicable_rules(token.expanded_policies or (), datacenter, has_namespaces, default_allow))
     defaults = None
     if token.default_policies:
-        defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces))
+        defaults = merge_rules(_applicable_rules(token.default_policies, datacenter, has_namespaces, default_allow))
     return TokenAuthorizer(
         row.accessor_id, rules, default_allow, row.namespace, defaults, has_namespaces, row.service_account
     )
@@ -296,11 +303,13 @@ def _merge_datacenters(policies: list[ACLPolicy]) -> Iterable[ACLPolicy]:
     return merged.values()
 
 
-def _applicable_rules(policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool) -> Iterator[Rules]:
+def _applicable_rules(
+    policies: Iterable[ACLPolicy], datacenter: str, has_namespaces: bool, default_allow: bool
+) -> Iterator[Rules]:
     for policy in policies:
         if policy.datacenters and datacenter not in policy.datacenters:
             continue
         try:
-            yield effective_rules(policy, _cached_rules(policy.rules), has_namespaces)
+            yield effective_rules(policy, _cached_rules(policy.rules, default_allow), has_namespaces)
         except RulesError as error:  # Written by a version that accepted it.
             raise RpcError(f"failed to parse the rules of policy {go_quote(policy.name)}: {error}") from None
