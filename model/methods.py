@@ -261,6 +261,8 @@ class ServedBy(Enum):
     """The primary datacenter if the call changes a global token, and the requested one if it changes a local token."""
     TOKEN_HOLDER = auto()
     """The requested datacenter if it stores the tokens that the call reads, and otherwise the primary one."""
+    RECEIVER = auto()
+    """Only the datacenter that receives the call, as its caller has no certificate yet; it is never passed on."""
 
 
 _PRIMARY, _TOKEN_OWNER, _TOKEN_HOLDER = ServedBy.PRIMARY, ServedBy.TOKEN_OWNER, ServedBy.TOKEN_HOLDER
@@ -471,7 +473,7 @@ METHODS: dict[str, Method] = {
         Method("Traffic.Changes", ChangesQuery, ChangesReply),
         Method("Txn.Apply", TxnRequest, TxnResponse),
         Method("Txn.Read", TxnReadRequest, TxnReadResponse),
-        Method("AutoConfig.InitialConfiguration", AutoConfigRequest, AutoConfigResponse),
-        Method("AutoEncrypt.Sign", CASignRequest, SignedResponse),
+        Method("AutoConfig.InitialConfiguration", AutoConfigRequest, AutoConfigResponse, ServedBy.RECEIVER),
+        Method("AutoEncrypt.Sign", CASignRequest, SignedResponse, ServedBy.RECEIVER),
     )
 }

@@ -1,4 +1,4 @@
-"""Decides which calls a secondary datacenter passes on to the primary one, by `model.methods.ServedBy`."""
+"""Decides which calls a datacenter passes on to another, by `model.methods.ServedBy`."""
 
 import msgspec
 
@@ -14,10 +14,16 @@ from server.query.context import Context
 from server.state.feature_gates import is_enabled
 
 
+def check_forwardable(context: Context, name: str, datacenter: str) -> None:
+    """Raise RpcError if a call for another datacenter must not be passed on."""
+    if name in METHODS and METHODS[name].served_by is ServedBy.RECEIVER:
+        raise RpcError(f"mismatched datacenter: the agent is in {datacenter}, this server in {context.datacenter}")
+
+
 def is_for_primary(context: Context, name: str, args: Wire) -> bool:
     """Return whether the primary datacenter serves a call that has reached a secondary one."""
     method = METHODS.get(name)
-    if method is None or method.served_by is ServedBy.REQUESTED:
+    if method is None or method.served_by in (ServedBy.REQUESTED, ServedBy.RECEIVER):
         return False
     if method.service == "ACL" and not context.acl.is_secondary:
         return False  # ACLs are disabled here, which the endpoint reports.
@@ -66,9 +72,10 @@ def _reads_local_tokens(context: Context, args: Wire) -> bool:
     """Return whether a datacenter without token replication answers a read itself; it may have local tokens."""
     tokens = context.fsm.store.acl.tokens
     if isinstance(args, ACLTokenListRequest):  # Each datacenter has its own auth methods.
-        return len(tokens) > 0 or bool(args.auth_method)
+        return any(token.local for token in tokens) or bool(args.auth_method)
     if not isinstance(args, ACLTokenGetRequest):
         return False
     if args.token_id_type == "secret":
         return context.acl.is_local(args.token_id)
-    return tokens.stored_id(args.token_id) in tokens
+    token = tokens.get(tokens.stored_id(args.token_id))
+    return token is not None and token.local

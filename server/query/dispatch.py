@@ -34,7 +34,7 @@ from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.query.authorizer import find_home, has_access
 from server.query.context import Context
-from server.query.datacenters import address_to_primary, is_for_primary
+from server.query.datacenters import address_to_primary, check_forwardable, is_for_primary
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
 from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
@@ -85,6 +85,8 @@ MAX_DATACENTERS = 2
 """Maximum forwards between datacenters: to the requested one, and from there to the primary."""
 _MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
 """Endpoints that reject calls while `connect.enabled` is false."""
+_TOKENLESS_PREFIXES = ("Status.", "Catalog.ListDatacenters")
+"""Methods that check no permission, and so must not wait for the primary datacenter to resolve a token."""
 
 
 class Dispatcher(Context, Protocol):
@@ -147,13 +149,14 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
     context.request_limits.count_call(method, method not in WRITES, context.raft.is_leader)
     datacenter = getattr(args, "datacenter", "")
     if datacenter and datacenter != context.datacenter and datacenter.lower() != context.datacenter.lower():
+        check_forwardable(context, method, datacenter)
         return await _forward_to_datacenter(context, datacenter, method, args, passed)
     if method.startswith(_MESH_PREFIXES) and not context.connect_enabled:
         raise ConnectDisabled()
     if context.primary_datacenter != context.datacenter and is_for_primary(context, method, args):
         args = address_to_primary(context, args)
         return await _forward_to_datacenter(context, context.primary_datacenter, method, args, passed)
-    if context.acl.remote_tokens is not None:
+    if context.acl.remote_tokens is not None and not method.startswith(_TOKENLESS_PREFIXES):
         await context.acl.prepare(getattr(args, "token", ""))
     if context.acl.has_long_rules:
         await context.acl.parse_long_rules(getattr(args, "token", ""))

@@ -8,6 +8,7 @@ import pytest
 from model.errors import RpcError
 from model.methods import METHODS, ServedBy
 from model.structs.acl import ACLToken
+from server.acl.remote import RemoteTokens
 from server.acl.resolver import Resolver
 from server.acl.settings import AclSettings
 from server.query.datacenters import is_for_primary
@@ -91,3 +92,25 @@ async def test_a_list_from_the_primary_leaves_out_its_local_tokens():
         await server.call("ACL.TokenList", include_local=True, include_global=True)
     ((_, args, _),) = server.forwarded
     assert (args.include_local, args.include_global) == (False, True)
+
+
+@pytest.mark.parametrize("name", ["AutoConfig.InitialConfiguration", "AutoEncrypt.Sign"])
+async def test_a_caller_without_a_certificate_reaches_no_other_datacenter(name):
+    server = secondary()
+    with pytest.raises(RpcError, match="mismatched datacenter"):
+        await server.call(name, datacenter="dc1")
+    assert not server.forwarded
+
+
+async def test_the_status_does_not_wait_for_the_primary_to_resolve_a_token():
+    server, asked = secondary(), []
+
+    async def read_token(args):
+        asked.append(args)
+        raise RpcError("down")
+
+    server.acl.remote_tokens = RemoteTokens(server.acl.settings, "dc2", "dc1", read_token)
+    await server.call("Status.Leader")
+    assert not asked
+    await server.call("Catalog.ListNodes")
+    assert asked

@@ -96,6 +96,10 @@ def test_copies_of_tokens_do_not_count_once_their_replication_is_off(lab, primar
     secondary.until(lambda: write_key(secondary, token["SecretID"]) == 200)
     primary.call("DELETE", f"acl/token/{token['AccessorID']}")
     secondary.until(lambda: write_key(secondary, token["SecretID"]) == 403)
+    assert not has_token(secondary, token)
+    local_token = primary.put("acl/token", {"Local": True})
+    listed = {row["AccessorID"] for row in secondary.get("acl/tokens")}
+    assert listed and not listed & {token["AccessorID"], local_token["AccessorID"]}
 
 
 def test_the_down_policy_does_not_apply_where_tokens_are_replicated(primary, replicating):
