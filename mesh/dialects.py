@@ -1,7 +1,8 @@
-"""Where the same route means one thing in Consul, and another in Istio and the Gateway API. Pure.
+"""Where the same entry means one thing in Consul, and another in Istio and the Gateway API. Pure.
 
 - A router's inverted comparison of a header needs the header in Consul. In Istio it also matches without it.
 - A gateway prefers the longest path in Consul. In the Gateway API the kind of match comes first.
+- A request that only lacks the token of a permission gets the default in Consul. In Istio another rule may allow it.
 
 An entry has Consul's meaning, unless its metadata says otherwise. That survives older servers and Consul's snapshots.
 """
@@ -11,14 +12,18 @@ from typing import Any
 import msgspec
 
 from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import Intention
 from model.structs.routing import ServiceRouterConfigEntry
 
 DIALECT, KUBERNETES = "lictor-dialect", "kubernetes"
 """The key in an entry's metadata, and its value for the meaning of Istio and the Gateway API."""
 
 
-def has_kubernetes_dialect(entry: ServiceRouterConfigEntry | HTTPRouteConfigEntry) -> bool:
-    """Return whether an entry has the meaning of Istio and the Gateway API."""
+def has_kubernetes_dialect(
+    entry: ServiceRouterConfigEntry | HTTPRouteConfigEntry | ServiceIntentionsConfigEntry | Intention,
+) -> bool:
+    """Return whether an entry, or an intention of one, has the meaning of Istio and the Gateway API."""
     if (entry.meta or {}).get(DIALECT) == KUBERNETES:
         return True
     return isinstance(entry, HTTPRouteConfigEntry) and (entry.ordered or any(map(_implies_dialect, entry.rules or ())))
@@ -36,6 +41,9 @@ def depends_on_dialect(entry: Any) -> bool:
     """Return whether `with_kubernetes_dialect` may change what an entry does."""
     if isinstance(entry, HTTPRouteConfigEntry):
         return not has_kubernetes_dialect(entry)
+    if isinstance(entry, ServiceIntentionsConfigEntry):
+        followed = (permission for source in entry.sources or () for permission in (source.permissions or ())[:-1])
+        return any(permission.jwt for permission in followed) and not has_kubernetes_dialect(entry)
     if not isinstance(entry, ServiceRouterConfigEntry) or has_kubernetes_dialect(entry):
         return False
     matches = (route.match.http for route in entry.routes or () if route.match and route.match.http)

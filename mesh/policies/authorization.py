@@ -11,11 +11,15 @@ from model.namespaces import DEFAULT_NAMESPACE, Spelled, Stored
 
 
 class Permission(Part, frozen=True):
-    """The action for requests that meet a condition: "allow" or "deny"."""
+    """The action for requests that meet a condition: "allow" or "deny".
+
+    If it `is_final` and the default denies, no later permission allows a request that only lacks the token.
+    """
 
     action: str
     match: RequestMatch = RequestMatch()
     jwt: tuple[JwtRequirement, ...] = ()
+    is_final: bool = False
 
 
 class Rule(Part, frozen=True):

@@ -268,10 +268,15 @@ class Evaluator(NamedTuple):
         for permission in intention.permissions:
             denies = permission.action != "allow"
             has_token = self._has_token(permission.jwt, () if denies else intention.jwt)
-            if (is_match := all_of((self.facts(IsRequest(permission.match, denies)), has_token))) is not False:
+            is_request = self.facts(IsRequest(permission.match, denies))
+            if (is_match := all_of((is_request, has_token))) is not False:
                 yield permission, is_match
             if is_match is True:
                 return
+            if permission.is_final and not self.authorization.default_allow and is_request is not False:
+                yield Permission("deny", permission.match), is_request
+                if is_request is True:
+                    return
 
     def _has_token(self, accepted: Sequence[JwtRequirement], outer: Sequence[JwtRequirement] = ()) -> Formula:
         """Return whether a request has one of some tokens, if any, with the claims that `outer` adds to them."""

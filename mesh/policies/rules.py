@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
+from mesh.dialects import has_kubernetes_dialect
 from mesh.intentions import plain_intention
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import PATH, parse_key
@@ -81,7 +82,7 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
             source_ns=spelled(intention.source_ns),
             destination_ns=spelled(intention.destination_ns),
             action=intention.action,
-            permissions=tuple(_permission(permission) for permission in intention.permissions or ()),
+            permissions=_permissions(intention),
             jwt=jwt_requirements(intention.jwt),
         )
         for intention in ordered
@@ -97,6 +98,14 @@ def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRe
         )
         for provider in providers
     )
+
+
+def _permissions(intention: Intention) -> tuple[Permission, ...]:
+    permissions = [_permission(permission) for permission in intention.permissions or ()]
+    for position, permission in enumerate(permissions[:-1]):
+        if permission.jwt and not has_kubernetes_dialect(intention):
+            permissions[position] = msgspec.structs.replace(permission, is_final=True)
+    return tuple(permissions)
 
 
 def _permission(permission: IntentionPermission) -> Permission:

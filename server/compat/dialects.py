@@ -1,6 +1,6 @@
 """Entries that releases before 0.9 translated from documents, when inverted comparisons also matched absent headers.
 
-Reads keep their meaning until the documents are next written. Routes get the mark of `mesh.dialects`, which reaches
+Reads keep their meaning until the documents are next written. Entries get the mark of `mesh.dialects`, which reaches
 secondary datacenters by replication. Intentions get permissions for the absent headers.
 """
 
@@ -61,10 +61,11 @@ def restore_dialects(store: Store, lookup: Lookup) -> Lookup:
 
 
 def restore_permissions(store: Store, entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
-    """Return intentions in which the `notValues` of Istio's policies allow requests without the header.
+    """Return intentions with their dialect, in which Istio's `notValues` allow requests without the header.
 
     The result is for decisions only: a client that wrote it back would make the permissions manual.
     """
+    entry = restore_dialect(store, entry)
     if not any(map(_inverted_headers, _list_permissions(entry))):
         return entry
     record = _find_record(store, entry)

@@ -8,6 +8,7 @@ import pytest
 from mesh.dialects import has_kubernetes_dialect
 from mesh.documents import translation
 from mesh.documents.compat import istio_rules
+from mesh.policies.rules import rules_of
 from model.structs.catalog import NodeService, ServiceConnect, ServiceRef
 from server.endpoints.mesh.intentions import intentions_to
 from tests.server.certificate_authority.mesh_server import MeshServer
@@ -84,3 +85,26 @@ async def test_not_values_in_intentions_allow_absent_headers_whichever_release_t
     assert read_stored_and_enforced() == ([""], variants)
     await write_documents(server, specs, "security")
     assert read_stored_and_enforced() == (variants, variants)
+
+
+async def test_a_translated_permission_with_a_token_leaves_other_requests_to_later_ones(server):
+    native = NodeService(service="native", port=80, connect=ServiceConnect(native=True))  # Policies become intentions.
+    await server.call("Catalog.Register", node="host", address="10.0.0.1", service=native)
+    rules = [{"from": [{"source": {"requestPrincipals": ["login/*"]}}]}, {"to": [{"operation": {"paths": ["/open"]}}]}]
+    specs = {
+        "RequestAuthentication": {"jwtRules": [{"issuer": "login", "jwksUri": "https://login.example/keys"}]},
+        "AuthorizationPolicy": {"selector": {"matchLabels": {"app": "web"}}, "rules": rules},
+    }
+
+    def list_finality():
+        enforced, _ = intentions_to(server.store, ServiceRef("web"), None)
+        return {item.is_final for rule in rules_of(enforced) for item in rule.permissions if item.jwt}
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(translation, "with_kubernetes_dialect", lambda entry: entry)
+        await write_documents(server, specs, "security")
+    entry, _ = server.store.config_entries.get("service-intentions", "web")
+    assert not has_kubernetes_dialect(entry)
+    assert list_finality() == {False}
+    await server.call("ConfigEntry.Apply", entry=msgspec.structs.replace(entry, meta={"by": "hand"}))
+    assert list_finality() == {True}
