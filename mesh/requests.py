@@ -263,6 +263,8 @@ class Route(Part, frozen=True):
     extensions: tuple[UpstreamExtension, ...] = ()
     name: str = ""
     """That of a gateway's route, for statistics."""
+    has_splitter: bool = False
+    """Whether the route changes headers after its cluster even if it has only one, as it does with several."""
 
 
 class VirtualHost(Part, frozen=True):

@@ -11,6 +11,7 @@ from collections.abc import Callable
 import msgspec
 
 from mesh.envoy.bootstrap.config import Address
+from mesh.snapshot.endpoints import is_socket_path
 from mesh.snapshot.parts import Cluster, Endpoint
 
 MAY_BE_ADMIN = "it may be the admin interface of an Envoy with the keys of others"
@@ -41,7 +42,7 @@ def guard_endpoints(
 
 def _may_reach(endpoint: Endpoint, admin: Address) -> bool:
     if not admin.port:  # A socket may have any number of paths.
-        return endpoint.address.startswith("/")
+        return is_socket_path(endpoint.address)
     if endpoint.port != admin.port:
         return False
     try:

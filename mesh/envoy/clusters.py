@@ -16,6 +16,7 @@ from mesh.envoy.detection import UNCHANGED_HTTP, lead_to_listener
 from mesh.envoy.http.routes import hash_policy
 from mesh.envoy.messages import Message, ads_source, duration, named_config, pack
 from mesh.envoy.tls import client_socket
+from mesh.snapshot.endpoints import is_socket_path
 from mesh.snapshot.parts import Balancing, Cluster, Endpoint, OutlierDetection
 
 _DISCOVERY = {
@@ -211,7 +212,7 @@ def _set_outlier_detection(message: Message, outliers: OutlierDetection) -> None
 
 def address_message(host: str, port: int, mode: str = "") -> dict[str, Any]:
     """Translate an address; a path is a Unix socket, with a mode in octal digits if it is created here."""
-    if host.startswith("/"):
+    if is_socket_path(host):
         return {"pipe": {"path": host, "mode": int(mode, 8) if mode else 0}}
     return {"socket_address": {"address": host, "port_value": port}}
 

@@ -24,6 +24,7 @@ from mesh.snapshot.endpoints import (
     PodAddresses,
     claimed_addresses,
     direct_addresses,
+    direct_indexes,
     direct_ports,
     endpoint_of,
     endpoints_of,
@@ -350,6 +351,8 @@ class Instances(Part, frozen=True):
     endpoints: tuple[Endpoint, ...] | None = ()
     places: tuple[tuple[Endpoint, Locality], ...] = ()
     direct: tuple[str, ...] = ()
+    direct_indexes: tuple[tuple[str, int], ...] = ()
+    """Those of the `direct` addresses that are not of Pods, each with the index of its registration."""
     pods: PodAddresses = PodAddresses()
     virtual: tuple[str, ...] = ()
     given: tuple[str, ...] = ()
@@ -362,6 +365,8 @@ class Instances(Part, frozen=True):
     default_port: int = 0
     """The number of the default port at a Kubernetes Service's address; 0 if it is unknown."""
     outside: tuple[Endpoint, ...] = ()
+    has_gateways: bool = False
+    """Whether terminating gateways lead to the service, even unhealthy ones."""
     protocol: str = ""
     server_name: str = ""
     identities: tuple[str, ...] = ()
@@ -427,6 +432,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             has_grpc_programs=any(map(is_grpc_program, services)),
             places=self._localities(rows),
             direct=direct_addresses(row for row in rows if row.service and is_dialed_directly(row.service)),
+            direct_indexes=direct_indexes(rows),
             pods=pod_addresses(services),
             virtual=tuple(sorted(assigned | reported)),
             given=tuple(sorted(assigned)),
@@ -440,6 +446,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             outside=endpoints_of(
                 (row for row in rows if row.service and _is_linked_gateway(row.service)), self.wan, self.only_passing
             ),
+            has_gateways=any(map(_is_linked_gateway, services)),
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
             server_name=(meta.sni or [""])[0],
             identities=tuple(meta.spiffe_id or ()),
@@ -498,18 +505,19 @@ class QueryInstances(Part, frozen=True):
 
 
 class QueryResult(Dependency[QueryInstances], frozen=True):
-    """The instances that a prepared query finds in the mesh."""
+    """The instances that a prepared query finds in the mesh; `origin` is the caller's datacenter, if another."""
 
     method = "PreparedQuery.Execute"
     poll = 10.0
     query: str
     datacenter: str
+    origin: str = ""
 
     def request(self) -> Query:
         return PreparedQueryExecuteRequest(query_id_or_name=self.query, datacenter=self.datacenter, connect=True)
 
     def extract(self, reply: PreparedQueryExecuteResponse) -> QueryInstances:
-        endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != self.datacenter)
+        endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != (self.origin or self.datacenter))
         services = [row.service for row in reply.nodes or ()]
         waits = wake_timeout(services), handshake_delay(services)
         has_grpc = any(map(is_grpc_program, filter(None, services)))

@@ -29,7 +29,7 @@ from mesh.snapshot.dependencies import (
     NamespacesEnabled,
     Rules,
 )
-from mesh.snapshot.endpoints import is_address
+from mesh.snapshot.endpoints import is_address, is_socket_path
 from mesh.snapshot.parts import (
     AppProtocol,
     Cluster,
@@ -313,7 +313,8 @@ class Draft:
         """
         if cluster.name in self.clusters:
             return
-        if cluster.discovery == "static" and any(not is_address(item.address) for item in cluster.endpoints):
+        hosts = (item.address for item in cluster.endpoints if not is_socket_path(item.address))
+        if cluster.discovery == "static" and not all(map(is_address, hosts)):
             cluster = msgspec.structs.replace(cluster, discovery="strict-dns")
         if endpoints and any(not is_address(endpoint.address) for endpoint in endpoints):
             kind = self.settings.choice("envoy_dns_discovery_type", ("STRICT_DNS", "LOGICAL_DNS"))
@@ -332,6 +333,10 @@ class Draft:
         for namespace in namespaces:
             for domain in self.registration.domains:
                 self.dns_names.update(gateway_wildcards(label, self.datacenter, domain, namespace))
+
+    def socket_path(self, path: str) -> str:
+        """Return the address of a socket in the registration; Envoy finds a relative one in its working directory."""
+        return f"./{path}" if path and not is_socket_path(path) and self.registration.reads_http else path
 
     def protocol(self, text: str) -> AppProtocol:
         """Return the protocol of a service, as far as the proxy supports it: all others are TCP."""

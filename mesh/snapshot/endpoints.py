@@ -56,11 +56,16 @@ def is_address(text: str) -> bool:
     return text.startswith("/") or is_ip_address(text)
 
 
+def is_socket_path(text: str) -> bool:
+    """Return whether an address is a Unix socket: absolute, relative as in `Draft.socket_path`, or abstract."""
+    return text.startswith(("/", "./", "@"))
+
+
 def is_reachable(address: str, port: int) -> bool:
     """Return whether an Envoy accepts an address and port."""
     if address.startswith("/"):
         return address.isprintable() and len(address.encode()) <= _MAX_PATH_BYTES
-    return bool(address) and address.isascii() and 0 <= port <= MAX_PORT
+    return bool(address) and address.isascii() and not is_socket_path(address) and 0 <= port <= MAX_PORT
 
 
 def exposes_servers(gateway: NodeService | None) -> bool:
@@ -98,6 +103,17 @@ def direct_addresses(rows: Iterable[CheckServiceNode]) -> tuple[str, ...]:
         row.service.address or (row.node.address if row.node else "") for row in rows if row.service is not None
     }
     return tuple(sorted(filter(is_ip_address, addresses)))
+
+
+def direct_indexes(rows: Iterable[CheckServiceNode]) -> tuple[tuple[str, int], ...]:
+    """Return `Instances.direct_indexes`, in ascending order."""
+    indexes = {
+        (address, row.service.modify_index)
+        for row in rows
+        if row.service is not None and is_dialed_directly(row.service) and POD_UID not in (row.service.meta or ())
+        for address in direct_addresses((row,))
+    }
+    return tuple(sorted(indexes))
 
 
 class PodAddresses(NamedTuple):

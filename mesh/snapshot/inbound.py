@@ -62,7 +62,7 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     authorization = compose_own_authorization(draft, trust_domain)
     ports, tunnels = compose_ports(draft, lambda _: authorization)
     by_number = {port.number: port for port in (*ports[1:], ports[0])}
-    permissive = [port for number, port in by_number.items() if tls_mode(draft, number) == PERMISSIVE]
+    permissive = [port for number, port in by_number.items() if _takes_redirected_plain_calls(draft, number)]
     chains = [port.chain for port in ports]
     # Services have callers without TLS while they migrate into the mesh. Their calls are redirected here.
     chains += (
@@ -76,6 +76,15 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         normalization = draft.normalization(authorization.matches_paths)
         listener = msgspec.structs.replace(listener, custom=custom, normalization=normalization)
     draft.listeners.append(listener)
+
+
+def _takes_redirected_plain_calls(draft: Draft, number: int) -> bool:
+    if not number or tls_mode(draft, number) != PERMISSIVE:
+        return False
+    if draft.service.proxy.mode == TRANSPARENT:
+        return True
+    # The mode by itself is only for transparent proxies. Others may have the service's port, at another address.
+    return number != listener_port(draft) and (bool(draft.policies) or _checks_plain_callers(draft))
 
 
 def compose_own_authorization(draft: Draft, trust_domain: str) -> Authorization:
@@ -211,7 +220,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
     own_host, colon, own_port = settings.string("local_service_address").rpartition(":")
     source = ""
     if proxy.local_service_socket_path:
-        local = Endpoint(proxy.local_service_socket_path, 0)
+        local = Endpoint(draft.socket_path(proxy.local_service_socket_path), 0)
     elif colon and not port and own_port.isascii() and own_port.isdigit() and 0 < int(own_port) <= 65535:
         local = Endpoint(own_host.strip("[]") or _LOCALHOST, int(own_port))
     else:

@@ -95,20 +95,20 @@ class Settings:
         return self.string("protocol").lower()
 
     def choice(self, name: str, choices: Sequence[str]) -> str:
-        """Return one of `choices`, or "" when it is not set."""
+        """Return one of `choices`, which may be set in any case, or "" when it is not set."""
         value = self.string(name)
-        if value and value not in choices:
+        choice = next((item for item in choices if item.lower() == value.lower()), "")
+        if value and not choice:
             self._report_invalid(name, f"one of {', '.join(choices)}")
-            return ""
-        return value
+        return choice
 
     def flag(self, name: str, default: bool = False) -> bool:
         """Return a boolean, `default` when it is not set."""
         value = self._values.get(_normalize_key(name), default)
-        if isinstance(value, str) and value.lower() in ("true", "false"):
-            return value.lower() == "true"
-        if isinstance(value, bool):
-            return value
+        if isinstance(value, str) and value.lower() in ("true", "t", "1", "false", "f", "0"):
+            return value.lower() in ("true", "t", "1")
+        if isinstance(value, bool | int | float):
+            return bool(value)
         self._report_invalid(name, "true or false")
         return default
 

@@ -1,5 +1,9 @@
 """The snapshot of a service's own proxy: for the calls to the service, and for those that it makes."""
 
+import json
+
+import msgspec
+
 from mesh import telemetry_socket
 from mesh.policies.selection import PERMISSIVE
 from mesh.services.central_defaults import TRANSPARENT
@@ -27,8 +31,21 @@ def compose_sidecar(draft: Draft, trust_domain: str) -> None:
     upstreams = Upstreams(draft, trust_domain)
     for upstream in explicit:
         upstreams.add_listener(upstream)
+    if any(listener.custom for listener in draft.listeners):
+        _add_custom_names(draft)
     if mode == TRANSPARENT:
         draft.wanted_calls = describe_calls(draft, trust_domain)
+
+
+def _add_custom_names(draft: Draft) -> None:
+    """Add each custom cluster under the name in its JSON too, by which a custom listener refers to it."""
+    for cluster in [item for item in draft.clusters.values() if item.custom]:
+        try:
+            name = json.loads(cluster.custom)["name"]
+        except (ValueError, KeyError, TypeError, RecursionError):
+            continue  # The translation reports invalid JSON.
+        if name and isinstance(name, str):
+            draft.add_cluster(msgspec.structs.replace(cluster, name=name), draft.endpoints.get(cluster.name))
 
 
 def add_telemetry_listener(draft: Draft, trust_domain: str) -> None:

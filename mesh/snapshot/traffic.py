@@ -218,7 +218,7 @@ def peer_traffic(draft: Draft, upstream: Upstream, trust_domain: str, settings: 
     node = DiscoveryGraphNode(
         type="resolver", resolver=DiscoveryResolver(connect_timeout=timeout, default=True, target=peer)
     )
-    protocol = settings.protocol or instances.protocol
+    protocol = instances.protocol or settings.protocol  # A caller's defaults for all upstreams may not fit it.
     chain = CompiledDiscoveryChain(
         service_name=service,
         default=True,
@@ -309,6 +309,7 @@ class _ChainTranslator:
             retry=retry_policy(destination),
             request_headers=header_changes(destination.request_headers),
             response_headers=header_changes(destination.response_headers),
+            has_splitter=self._nodes[next_key].type == "splitter",
             hash_on=hash_policies(balancer),
             fault=compose_fault(destination.fault),
             persistence=compose_persistence(destination.session_persistence),
@@ -542,7 +543,11 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
             port=port,
             namespace=namespace,
         )
-    instances = reachable_instances(draft, dependency)
+    instances = Instances()
+    if not draft.registration.reads_http:  # The built-in proxy calls instances with warnings only as a last resort.
+        instances = reachable_instances(draft, msgspec.structs.replace(dependency, only_passing=True))
+    if instances.endpoints == () or instances.is_last_resort:
+        instances = reachable_instances(draft, dependency)
     if target.peer and draft.namespace and instances.endpoints and not instances.peer_has_namespaces:
         # Its proxies could take this caller for the one of the same name in `default`.
         draft.add_problem(f"peer {target.peer} has no namespaces, so only services in default can call its services")

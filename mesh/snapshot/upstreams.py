@@ -53,10 +53,11 @@ class Upstreams:
         if traffic is None:
             return
         chains = self._traffic_chains(upstream, traffic)
-        address = upstream.local_bind_socket_path or upstream.local_bind_address or "127.0.0.1"
+        address = self._draft.socket_path(upstream.local_bind_socket_path) or upstream.local_bind_address or "127.0.0.1"
         if address == "localhost":
             address = "127.0.0.1"
-        if not is_address(address) and self._draft.registration.reads_http:  # The built-in proxy resolves names.
+        is_name = not (is_address(address) or upstream.local_bind_socket_path)
+        if is_name and self._draft.registration.reads_http:  # The built-in proxy resolves names.
             self._draft.add_problem(f"upstream {_service_label(upstream)}: {address} is not an IP address to listen on")
             return
         port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
@@ -152,7 +153,8 @@ class Upstreams:
 
     def _query_traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
         draft, datacenter = self._draft, upstream.datacenter or self._draft.datacenter
-        result = draft.require(QueryResult(upstream.destination_name, datacenter))
+        origin = draft.datacenter if datacenter != draft.datacenter and draft.registration.reads_http else ""
+        result = draft.require(QueryResult(upstream.destination_name, datacenter, origin))
         if result is None:
             return None
         options = parse_upstream_options(settings)

@@ -40,6 +40,8 @@ CLAIM_ROUTES = (1, 29)
 CLAIM_HEADERS = (1, 25)
 """The first release of Envoy that sets headers from claims."""
 _NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
+_KEYS_TIMEOUT = 15.0
+"""Default seconds for fetching keys."""
 _ALLOW_INVALID = "allow_missing_or_failed"
 _PREFLIGHT = {
     "prefix": "/",
@@ -240,7 +242,7 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
         http_uri={
             "uri": keys.uri,
             "cluster": naming.jwks_cluster(name),
-            "timeout": duration((keys.request_timeout_ms or 1000) / 1000),
+            "timeout": duration(keys.request_timeout_ms / 1000 or _KEYS_TIMEOUT),
         }
     )
     if keys.cache_duration:

@@ -116,7 +116,8 @@ def _route(route: Route, common_host: str) -> Message:
     action, host = message.route, route.host or common_host or route.request_headers.host
     if any(item.cluster == NO_CLUSTER for item in route.clusters):
         action.cluster_not_found_response_code = action.INTERNAL_SERVER_ERROR
-    if len(route.clusters) == 1:
+    changes_headers = (route.request_headers, route.response_headers) != (HeaderChanges(), HeaderChanges())
+    if len(route.clusters) == 1 and not (route.has_splitter and changes_headers):
         (cluster,) = route.clusters
         action.cluster, host = cluster.cluster, host or cluster.request_headers.host
         message.MergeFrom(

@@ -33,7 +33,7 @@ class VirtualService(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """The instances of a service, the `manual` addresses of one without any, and all addresses of both.
+    """The instances of a service, the `manual` addresses that it has even without any, and all addresses of both.
 
     `uncontested` is what `assign_addresses` returns if no other service has one of these.
     """
@@ -51,9 +51,12 @@ def find_claim(draft: Draft, service: VirtualService, is_named: bool) -> Claim:
         instances = msgspec.structs.replace(instances, direct=())
     elif not is_named:
         instances = _without_unverified(draft, service, instances)
-    manual = () if instances.virtual else _assigned_addresses(draft, service)  # It may exist in configuration only.
+    # Without a virtual address from its instances, it may exist in configuration only.
+    manual = _manual_addresses(draft, service) if instances.virtual else _assigned_addresses(draft, service)
     direct = tuple(address for address in instances.direct if address not in manual)
-    uncontested = msgspec.structs.replace(instances, virtual=instances.virtual or manual, direct=direct)
+    uncontested = msgspec.structs.replace(
+        instances, virtual=tuple(sorted({*instances.virtual, *manual})), direct=direct
+    )
     return Claim(instances, manual, frozenset((*instances.given, *uncontested.virtual, *direct)), uncontested)
 
 
@@ -116,6 +119,12 @@ def _without_unverified(draft: Draft, service: VirtualService, instances: Instan
     return msgspec.structs.replace(instances, virtual=virtual, direct=direct)
 
 
+def _manual_addresses(draft: Draft, service: VirtualService) -> tuple[str, ...]:
+    """Return the addresses that an operator has assigned to a service of this cluster."""
+    chain = None if service.peer else draft.require(draft.local_chain(service.ref))
+    return tuple(sorted(set(chain.manual_virtual_ips or ()))) if chain is not None else ()
+
+
 def _assigned_addresses(draft: Draft, service: VirtualService) -> tuple[str, ...]:
     """Return the addresses that a service of this cluster has without any instance.
 
@@ -142,6 +151,7 @@ def assign_addresses(
     """
     namespace = draft.namespace if _crosses_namespaces(rivals) else ""  # Otherwise all have the same result.
     result = _with_one_service_per_pod({service: claim.instances for service, claim in rivals.items()})
+    result = _without_reused_addresses(result)
     used = {address for claim in rivals.values() for address in claim.manual}
     assigned = {address for item in result.values() for address in item.given}
     claims = {
@@ -162,7 +172,7 @@ def assign_addresses(
             for addresses in (instances.virtual, instances.direct)
         )
         manual = tuple(item for item in rivals[service].manual if claim_counts[item] == 1)
-        result[service] = msgspec.structs.replace(instances, virtual=virtual or manual, direct=direct)
+        result[service] = msgspec.structs.replace(instances, virtual=tuple(sorted((*virtual, *manual))), direct=direct)
     return result, contested
 
 
@@ -170,6 +180,22 @@ def _crosses_namespaces(rivals: Mapping[VirtualService, Claim]) -> bool:
     """Return whether services of several namespaces or clusters claim the same address."""
     claimed = {(address, x.peer, x.namespace) for x, claim in rivals.items() for address in claim.addresses}
     return len(claimed) > len({address for address, _, _ in claimed})
+
+
+def _without_reused_addresses(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:
+    """Leave an instance's own address to the latest registration of its namespace: earlier ones may be left over."""
+    latest: dict[tuple[Stored, str], int] = {}
+    for service, instances in services.items():
+        for address, index in instances.direct_indexes if instances.direct else ():
+            latest[service.namespace, address] = max(index, latest.get((service.namespace, address), 0))
+    result = {}
+    for service, instances in services.items():
+        indexes = dict(instances.direct_indexes)
+        reused = {address for address, index in indexes.items() if index < latest.get((service.namespace, address), 0)}
+        result[service] = msgspec.structs.replace(
+            instances, direct=tuple(x for x in instances.direct if x not in reused)
+        )
+    return result
 
 
 def _with_one_service_per_pod(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:

@@ -219,7 +219,7 @@ async def test_scheduler_assigned_ports_yield_a_bounded_number_of_chains(
 
 
 async def test_permissive_services_are_called_at_each_port_without_the_mesh(world: World) -> None:
-    found = await world.compose(await web(world, MutualTLSMode="permissive"))
+    found = await world.compose(await web(world, Mode="transparent", MutualTLSMode="permissive"))
     plain = {chain.port: led_to(chain) for chain in listener(found, "public_listener:").chains if chain.tls is None}
     assert plain == {8080: "local_app", 9090: "local_app_metrics", 5432: "local_app_db"}
 
