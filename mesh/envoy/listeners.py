@@ -22,7 +22,7 @@ from mesh import naming
 from mesh.envoy import detection, pod_addresses, pod_directory
 from mesh.envoy.chain_matcher import cidr_range
 from mesh.envoy.clusters import address_message
-from mesh.envoy.custom import parse_message
+from mesh.envoy.custom import CustomError, parse_message
 from mesh.envoy.datagrams import tunnel_manager
 from mesh.envoy.extensions.filters import change_http_managers
 from mesh.envoy.http.delivery_header import mark_undelivered
@@ -216,7 +216,7 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         stat_prefix=stat_prefix,
         rds={"config_source": ADS, "route_config_name": proxy.routes},
         http_filters=list(_http_filters(proxy)),
-        tracing=_tracing(telemetry),
+        tracing=_tracing("" if naming.is_exposed_routes(proxy.routes) else telemetry.tracing),
         http_protocol_options=_HTTP1_OPTIONS,
         access_log=access_logs(telemetry.access_log),
     )
@@ -246,10 +246,20 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
     return message
 
 
-def _tracing(telemetry: Telemetry) -> Message:
+@functools.lru_cache(256)
+def tracing_problem(custom: str) -> str:
+    """Return why custom tracing settings are invalid, or ""."""
+    try:
+        _tracing(custom)
+    except CustomError as error:
+        return str(error)
+    return ""
+
+
+def _tracing(custom: str) -> Message:
     """Return the custom tracing settings, or the default, which traces only requests whose callers ask for it."""
-    if telemetry.tracing:
-        return parse_message(telemetry.tracing, _HttpManager.Tracing)
+    if custom:
+        return parse_message(custom, _HttpManager.Tracing)
     return _HttpManager.Tracing(random_sampling={})
 
 

@@ -20,6 +20,7 @@ from mesh.envoy.downgrade import downgrade
 from mesh.envoy.extensions import istio_metrics
 from mesh.envoy.extensions.apply import (
     Assignment,
+    add_caller_metadata,
     apply_combined,
     apply_extensions,
     endpoint_extensions,
@@ -41,7 +42,7 @@ from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.normalization import refuse_unnormalized
 from mesh.envoy.http.routes import refusing_table_message, route_table_message
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
-from mesh.envoy.listeners import listener_message, log_unmatched
+from mesh.envoy.listeners import listener_message, log_unmatched, tracing_problem
 from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import (
@@ -139,6 +140,9 @@ def translate_snapshot(
     if telemetry.workload is not None and release < istio_metrics.RELEASE:
         problem(describe_requirement(f"the extension {ISTIO_METRICS}", istio_metrics.RELEASE))
         telemetry = msgspec.structs.replace(telemetry, workload=None)
+    if telemetry.tracing and (reason := tracing_problem(telemetry.tracing)):
+        problem(f"envoy_listener_tracing_json is ignored: {reason}")
+        telemetry = msgspec.structs.replace(telemetry, tracing="")
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     authorizations += [item for item in map(custom_authorization, snapshot.listeners) if item and item.providers]
     providers = {item for authorization in authorizations for item in authorization.providers}
@@ -244,6 +248,8 @@ def _translate_cluster(
     if location is not None:
         istio_metrics.label_cluster(message, cluster, location)
     apply_extensions(message, cluster, extensions)
+    if message.HasField("load_assignment"):
+        apply_extensions(message.load_assignment, Assignment(cluster), endpoint_extensions(extensions))
     extend_cluster(message, cluster, envoy_version)
     return _encode(cluster.name, message, parse_release(envoy_version))._replace(
         comes_last=cluster.discovery == "failover" and not cluster.custom
@@ -304,6 +310,7 @@ def _encode_listener(
     """Translate a listener. `counted_kind` is the kind of its proxy, if that counts traffic."""
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
     message.name = listener.name
+    add_caller_metadata(message, listener, telemetry, extensions)
     apply_extensions(message, listener, extensions)
     apply_combined(message, listener, telemetry, combined, release)
     is_counted = counted_kind is not None and add_counting(message, listener, counted_kind)

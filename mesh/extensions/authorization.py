@@ -11,13 +11,13 @@ from model.go.weak_decode import format_errors
 from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ServiceRef
 
-_LOCAL = ("localhost", "127.0.0.1", "::1")
+_LOCAL = ("127.0.0.1", "::1")
 _LOCATIONS = ("First", "Last", "BeforeFirstMatch", "BeforeLastMatch", "AfterFirstMatch", "AfterLastMatch")
-_STATUSES = frozenset(int(one) for one in HTTPStatus if one >= 200) - {418, 425, 451, 421}
+_STATUSES = frozenset(int(one) for one in HTTPStatus if one >= 200) - {418, 425, 451}
 
 
 class InsertOptions(Wire, frozen=True):
-    """The position of the filter in the filter chain; first by default."""
+    """The position of the filter in the filter chain; by default after the intentions."""
 
     filter_name: str = ""
     location: str = ""
@@ -34,16 +34,21 @@ class Target(Wire, frozen=True):
     timeout: ReadableDuration = 0
     uri: str = ""
 
+    def split_uri(self) -> tuple[str, str]:
+        """Return the host and the port in `uri`, which may have a scheme; `localhost` becomes its address."""
+        host, _, port = self.uri.rpartition("://")[2].rpartition(":")
+        return "127.0.0.1" if host in ("", "localhost") else host.strip("[]"), port
+
     def problems(self) -> list[str]:
         """Return what is wrong with the target."""
         if bool(self.service.name) == bool(self.uri):
             return ["exactly one of Target.Service or Target.URI must be set"]
         if not self.uri:
             return []
-        host, colon, port = self.uri.rpartition(":")
-        if not colon or not port.isdecimal():
+        host, port = self.split_uri()
+        if not port.isdecimal() or not self.uri.endswith(f":{port}"):
             return [f'invalid format for Target.URI "{self.uri}": expected host:port']
-        if host.strip("[]") not in _LOCAL:
+        if host not in _LOCAL:
             return [f'invalid host for Target.URI "{self.uri}": expected "localhost", "127.0.0.1", or "::1"']
         return []
 

@@ -3,12 +3,16 @@
 Source: error texts as recorded from Consul 1.16, the rest from its documentation.
 """
 
+import re
 from typing import Any
 
 from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
 from model.codec.wire import ReadableDuration, Wire
 from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ServiceRef
+
+MAY_RESPOND = re.compile(rb"respond|(?:require|dofile|\bload|loadfile|loadstring)\b")
+"""Matches a script that responds, or that runs other code."""
 
 
 class Lua(Arguments, frozen=True):
@@ -113,9 +117,10 @@ class Wasm(Arguments, frozen=True):
 
 def _code_problems(code: WasmCode) -> list[str]:
     result = []
-    if (code.local is None) == (code.remote is None):
+    is_local = code.local not in (None, WasmLocal())
+    if is_local == (code.remote not in (None, WasmRemote())):
         result.append("VmConfig.Code must provide exactly one of Local or Remote data source")
-    if code.local is not None:
+    if is_local:
         return result
     remote = code.remote or WasmRemote()
     if not remote.http_uri.service.name or not remote.http_uri.uri:

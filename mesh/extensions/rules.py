@@ -17,14 +17,14 @@ from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_erro
 from model.structs.catalog import EnvoyExtension
 
 JWT, PLAIN_CALLERS_EXTENSION, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
-EXT_AUTHZ = "builtin/ext-authz"
+EXT_AUTHZ, LAMBDA = "builtin/ext-authz", "builtin/aws/lambda"
 CONNECTIONS, LIMITS, STICKY = "lictor/connections", "lictor/limits", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
 LINKERD_IDENTITY = "lictor/linkerd-identity"
 COMBINED = (ISTIO_METRICS, LINKERD_IDENTITY, PLUGIN, TELEMETRY)
 """The extensions that change only listeners, where all of one name are applied together."""
 KINDS: dict[str, type[Arguments]] = {
-    "builtin/aws/lambda": Lambda,
+    LAMBDA: Lambda,
     EXT_AUTHZ: ExtAuthz,
     "builtin/lua": Lua,
     "builtin/otel-access-logging": AccessLogging,

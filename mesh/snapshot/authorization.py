@@ -87,8 +87,8 @@ def _compose_authorizer(
     arguments = decode_ignoring_unknown(ExtAuthz, extension.arguments)
     target, protocol = arguments.target, draft.protocol("grpc" if arguments.config.grpc_service else "http")
     if target.uri:
-        host, _, port = target.uri.rpartition(":")
-        endpoint = Endpoint("127.0.0.1" if host == "localhost" else host.strip("[]"), int(port))
+        host, port = target.split_uri()
+        endpoint = Endpoint(host, int(port))
         name = naming.local_authorizer_cluster(endpoint.address, endpoint.port, protocol)
         draft.add_cluster(Cluster(name, discovery="static", endpoints=(endpoint,), protocol=protocol))
     else:

@@ -8,19 +8,20 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
 from mesh import naming
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
-from mesh.extensions.builtin import Wasm
+from mesh.extensions.builtin import ASSIGNMENT, MAY_RESPOND, Lua, Patch, PropertyOverride, Wasm
 from mesh.extensions.own import Jwt, PlainCallers
 from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
     KINDS,
+    LAMBDA,
     LINKERD_IDENTITY,
     PLUGIN,
     TELEMETRY,
@@ -29,12 +30,14 @@ from mesh.extensions.rules import (
     version_matches,
 )
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
+from mesh.requests import WeightedCluster
 from mesh.services.central_defaults import ENVOY_EXTENSIONS
 from mesh.snapshot.calls.requests import require_calls
-from mesh.snapshot.dependencies import PluginModule
+from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices, PluginModule
 from mesh.snapshot.draft import Draft, destination_of
-from mesh.snapshot.parts import Extension
+from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
+from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
@@ -43,7 +46,8 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
     """Add the extensions of a proxy; `main` is its draft, or that of its Pod, and has all clusters already."""
     proxy = draft.service.proxy
     for extension in proxy.envoy_extensions or ():
-        _add_extension(draft, extension, None, trust_domain, main)
+        if draft.service.kind == CONNECT_PROXY or not _is_only_for_sidecars(draft, extension):
+            _add_extension(draft, extension, None, trust_domain, main)
     for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
         if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
             draft.add_problem(f"the workload-policy {policy.name} has code that was written without mesh:write")
@@ -54,7 +58,44 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
             _add_extension(draft, extension, None, trust_domain, main)
     for upstream in draft.upstreams:
         for extension in upstream_extensions(upstream):
-            _add_extension(draft, extension, upstream, trust_domain, main)
+            if extension.name != LAMBDA or not _is_behind_gateway(draft, upstream):
+                _add_extension(draft, extension, upstream, trust_domain, main)
+    if draft.service.kind == ServiceKind.TERMINATING_GATEWAY:
+        _add_linked_functions(draft)
+
+
+def _is_only_for_sidecars(draft: Draft, extension: EnvoyExtension) -> bool:
+    """Return whether a gateway merely inherits a patch, or a script that refuses no calls, from the global defaults."""
+    if KINDS.get(extension.name) not in (Lua, PropertyOverride):
+        return False
+    defaults = draft.require(Entry(EntryKind.PROXY_DEFAULTS, "global", draft.datacenter))
+    if defaults is None or extension not in (defaults.envoy_extensions or ()):
+        return False
+    arguments = decode_arguments(extension)
+    return not (isinstance(arguments, Lua) and MAY_RESPOND.search(arguments.script.encode(errors="replace")))
+
+
+def _is_behind_gateway(draft: Draft, upstream: Upstream) -> bool:
+    """Return whether a terminating gateway leads to an upstream; it enforces the intentions, and invokes functions."""
+    datacenter, namespace = upstream.datacenter or draft.datacenter, destination_of(upstream).namespace
+    return draft.instances(Endpoints(upstream.destination_name, datacenter, namespace=namespace)).has_gateways
+
+
+def _add_linked_functions(draft: Draft) -> None:
+    """Add AWS Lambda for the services behind a terminating gateway, whose clusters and tables have the same names."""
+    links = draft.require(GatewayServices(draft.service.service, draft.datacenter, namespace=draft.namespace))
+    for service in (link.service for link in links or ()):
+        defaults = draft.require(Defaults(service.name, draft.datacenter, namespace=service.namespace))
+        for extension in (defaults.envoy_extensions if defaults is not None else None) or ():
+            if extension.name != LAMBDA:
+                continue
+            label = naming.service_label(service.name, service.namespace)
+            parts = tuple(name for name in draft.routes if draft.clusters[name].service_label == label)
+            if parts and version_matches(extension.consul_version, draft.registration.consul_version):
+                arguments = json.dumps(extension.arguments or {}, sort_keys=True)
+                draft.extensions.append(
+                    Extension(LAMBDA, arguments, extension.required, extension.envoy_version, label, parts=parts)
+                )
 
 
 def _without_code(extensions: Iterable[EnvoyExtension]) -> Iterator[EnvoyExtension]:
@@ -62,7 +103,7 @@ def _without_code(extensions: Iterable[EnvoyExtension]) -> Iterator[EnvoyExtensi
     for extension in extensions:
         if extension.name == PLUGIN:
             plugin = decode_ignoring_unknown(Plugin, extension.arguments)
-            yield msgspec.structs.replace(extension, arguments=plugin.without_code().to_arguments())
+            yield replace(extension, arguments=plugin.without_code().to_arguments())
 
 
 def _local_ports(draft: Draft) -> dict[str, int]:
@@ -122,6 +163,8 @@ def _add_extension(
     if target_service and not cluster:
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
     settings = dict(extension.arguments or {})
+    if isinstance(decoded, PropertyOverride):
+        settings = replace(decoded, patches=[_with_targets(main, x) for x in decoded.patches or ()]).to_arguments()
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
         settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
@@ -140,10 +183,35 @@ def _add_extension(
 
 
 def _find_cluster(draft: Draft, service: str) -> str:
-    """Return the name of a proxy's first cluster for the service with a label, or ""."""
+    """Return the name of a proxy's first cluster for the service with a label, or of one that it leads to, or ""."""
     own = next((item.name for item in draft.clusters.values() if item.service_label == service), "")
+    own = own or next((item.name for item in _list_upstream_clusters(draft, service)), "")
     calls = require_calls(draft, draft.wanted_calls) if draft.wanted_calls is not None and not own else None
     return own if calls is None else calls.summary.clusters.get(service, "")
+
+
+def _list_upstream_clusters(draft: Draft, service: str) -> Iterator[Cluster]:
+    """Yield the clusters that the listeners of an upstream lead to, beginning with those of its default route."""
+    shares: list[WeightedCluster] = []
+    for proxy in (item.chains[0].proxy for item in draft.listeners if item.upstream == service):
+        if isinstance(proxy, TcpProxy):
+            shares += proxy.clusters
+        elif isinstance(proxy, HttpProxy):
+            shares += (share for route in draft.routes[proxy.routes].hosts[0].routes[::-1] for share in route.clusters)
+    for cluster in (draft.clusters[share.cluster] for share in shares if share.weight):
+        yield cluster
+        yield from (draft.clusters[name] for name in cluster.failover)
+
+
+def _with_targets(draft: Draft, patch: Patch) -> Patch:
+    """Return a patch of some upstreams' clusters that also names the services to which their entries lead."""
+    if patch.resource_filter.resource_type not in ("cluster", ASSIGNMENT):
+        return patch
+    services = list(patch.resource_filter.services or ())
+    for label in [naming.service_label(item.name, draft.resolve(item.namespace)) for item in services]:
+        others = (item for item in _list_upstream_clusters(draft, label) if item.service_label != label)
+        services += (ServiceRef(item.service, item.namespace) for item in others)
+    return replace(patch, resource_filter=replace(patch.resource_filter, services=services or None))
 
 
 def _add_module(draft: Draft, plugin: Plugin, arguments: str) -> None:

@@ -33,7 +33,14 @@ from mesh.envoy.extensions import (
     tracing,
 )
 from mesh.envoy.extensions.external_services import retry_policy
-from mesh.envoy.extensions.filters import ROUTER, TCP_PROXY, add_http_filter, add_network_filter, position_before
+from mesh.envoy.extensions.filters import (
+    ROUTER,
+    TCP_PROXY,
+    add_http_filter,
+    add_network_filter,
+    change_http_managers,
+    position_before,
+)
 from mesh.envoy.extensions.overrides import apply_patch
 from mesh.envoy.extensions.own import (
     add_cors_filter,
@@ -53,6 +60,7 @@ from mesh.extensions.telemetry import ZIPKIN
 from mesh.extensions.telemetry import Telemetry as TelemetryArguments
 from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.snapshot.parts import (
+    AccessLog,
     Cluster,
     Endpoint,
     Extension,
@@ -97,7 +105,7 @@ def select_by_version(extensions: Sequence[Extension], envoy_version: str) -> tu
 def select_for_parts(extensions: Sequence[Extension]) -> tuple[tuple[Extension, ...], tuple[Extension, ...]]:
     """Return the extensions that may change clusters, and those for route tables."""
     for_clusters = tuple(item for item in extensions if KINDS[item.name] in (Lambda, PropertyOverride))
-    return for_clusters, tuple(item for item in extensions if KINDS[item.name] in (own.Cors, PropertyOverride))
+    return for_clusters, tuple(item for item in extensions if KINDS[item.name] in (own.Cors, Lambda, PropertyOverride))
 
 
 @functools.lru_cache(4096)
@@ -160,6 +168,31 @@ def apply_extensions(message: Message, part: Part, extensions: Sequence[Extensio
             if extension.required:
                 raise CustomError(reason) from None
             log.warning("%s: %s", part.name, reason)
+
+
+def add_caller_metadata(
+    message: Message, listener: Listener, settings: Telemetry, extensions: Sequence[Extension]
+) -> None:
+    """Store the caller's identity in the metadata of requests, if an extension, a log or a span may read it."""
+    log = settings.access_log or AccessLog()
+    formats = settings.tracing + log.json_format + log.text_format
+    has_reader = any(KINDS[item.name] in (AccessLogging, ExtAuthz, Lua, Wasm) for item in extensions)
+    if _direction(listener) != "inbound" or not (has_reader or ext_authz.CALLER_METADATA in formats):
+        return
+    rules = [
+        {
+            "header": "x-forwarded-client-cert",
+            "on_header_present": {
+                "metadata_namespace": ext_authz.CALLER_METADATA,
+                "key": key,
+                "type": "STRING",
+                "regex_value_rewrite": {"pattern": {"regex": CALLER_PATTERN}, "substitution": rf"\{number}"},
+            },
+        }
+        for number, key in enumerate(CALLER_PARTS, 1)
+    ]
+    config = header_to_metadata_pb2.Config(request_rules=rules)
+    add_http_filter(message, named_config("envoy.filters.http.header_to_metadata", config), position_before(ROUTER))
 
 
 def apply_combined(
@@ -242,7 +275,8 @@ def _direction(part: Part) -> str:
         if naming.is_exposed_routes(part.name) or naming.is_detection(part.name):
             return ""
         return "inbound" if naming.is_public_routes(part.name) else "outbound"
-    return "outbound" if part.tls is not None else "inbound" if part.name.startswith(LOCAL_CLUSTER) else ""
+    is_outbound = part.tls is not None or part.name == naming.PASSTHROUGH_CLUSTER
+    return "outbound" if is_outbound else "inbound" if part.name.startswith(LOCAL_CLUSTER) else ""
 
 
 def _called_service(part: Part) -> str:
@@ -260,21 +294,6 @@ def _called_service(part: Part) -> str:
 def _apply_lua(message: Message, part: Part, arguments: Lua, extension: Extension) -> None:
     if not isinstance(part, Listener) or _direction(part) != arguments.listener:
         return
-    if arguments.listener == "inbound":  # Scripts read the caller's identity from the metadata `consul`.
-        rules = [
-            {
-                "header": "x-forwarded-client-cert",
-                "on_header_present": {
-                    "metadata_namespace": "consul",
-                    "key": key,
-                    "type": "STRING",
-                    "regex_value_rewrite": {"pattern": {"regex": CALLER_PATTERN}, "substitution": rf"\{number}"},
-                },
-            }
-            for number, key in enumerate(CALLER_PARTS, 1)
-        ]
-        config = header_to_metadata_pb2.Config(request_rules=rules)
-        add_http_filter(message, named_config("envoy.filters.http.header_to_metadata", config), position_before(ROUTER))
     script = lua_pb2.Lua(default_source_code={"inline_string": arguments.script})
     add_http_filter(message, named_config("envoy.filters.http.lua", script), position_before(ROUTER))
 
@@ -298,7 +317,7 @@ def _plugin(arguments: Wasm, cluster: str) -> Message:
     plugin = arguments.plugin_config
     vm, environment = plugin.vm_config, plugin.vm_config.environment_variables
     code: dict[str, Any]
-    if vm.code.local is not None:
+    if vm.code.local is not None and vm.code.local.filename:
         code = {"local": {"filename": vm.code.local.filename}}
     else:
         code = {"remote": _remote_code(vm.code.remote or WasmRemote(), cluster)}
@@ -342,7 +361,8 @@ def _remote_code(remote: WasmRemote, cluster: str) -> dict[str, Any]:
 
 
 def _apply_lambda(message: Message, part: Part, arguments: Lambda, extension: Extension) -> None:
-    if _direction(part) != "outbound" or _called_service(part) != extension.upstream:
+    is_for_part = _direction(part) == "outbound" and _called_service(part) == extension.upstream
+    if not is_for_part and not extension.parts:  # Those of a terminating gateway.
         return
     if isinstance(part, Listener):
         modes = aws_lambda_pb2.Config.InvocationMode
@@ -352,6 +372,11 @@ def _apply_lambda(message: Message, part: Part, arguments: Lambda, extension: Ex
             invocation_mode=modes.ASYNCHRONOUS if arguments.invocation_mode == "asynchronous" else modes.SYNCHRONOUS,
         )
         add_http_filter(message, named_config("envoy.filters.http.aws_lambda", config), position_before(ROUTER))
+        # With a port in the host, AWS rejects the signature.
+        change_http_managers(message, lambda manager: setattr(manager, "strip_any_host_port", True))
+    elif isinstance(part, RouteTable):
+        for route in (route for host in message.virtual_hosts for route in host.routes if route.HasField("route")):
+            route.route.ClearField("auto_host_rewrite")  # The host is signed before it would change.
     elif isinstance(part, Cluster):
         region = arguments.region or [*arguments.arn.split(":"), "", "", "", ""][3]
         host = Endpoint(f"lambda.{region}.amazonaws.com", 443)

@@ -13,12 +13,22 @@ from mesh.envoy.extensions.external_services import (
     header_values,
     local_cluster,
 )
-from mesh.envoy.extensions.filters import add_http_filter, add_network_filter, position_at
+from mesh.envoy.extensions.filters import (
+    TCP_PROXY,
+    add_http_filter,
+    add_network_filter,
+    change_http_managers,
+    position_at,
+    position_before,
+)
+from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message, named_config
 from mesh.extensions.authorization import ExtAuthz, ExtAuthzConfig, HttpService, Pattern, Target
 from mesh.snapshot.parts import AppProtocol, Cluster
 
 _LOCAL_CLUSTERS = {"inbound": "local_ext_authz", "outbound": "local_ext_authz_outbound"}
+CALLER_METADATA = "consul"
+"""The namespace of the dynamic metadata with the parts of a caller's identity."""
 
 
 def authorizer_cluster(arguments: ExtAuthz) -> Cluster:
@@ -32,11 +42,30 @@ def add_filters(listener: Message, arguments: ExtAuthz, cluster: str) -> None:
     cluster = choose_cluster(arguments.target, cluster, _LOCAL_CLUSTERS[arguments.direction])
     config = arguments.config
     options = arguments.insert_options
-    position = position_at(options.location, options.filter_name)
-    add_http_filter(listener, named_config("envoy.filters.http.ext_authz", http_filter(config, cluster)), position)
+    position = position_at(options.location or "Last", options.filter_name)
+    message = http_filter(config, cluster)
+    message.metadata_context_namespaces.append(CALLER_METADATA)
+    has_requests = add_http_filter(listener, named_config("envoy.filters.http.ext_authz", message), position)
+    if not options.location and _may_change_requests(config):
+        change_http_managers(listener, _repeat_access_control)
     if config.grpc_service is not None:
         filter_ = named_config("envoy.filters.network.ext_authz", network_filter(config, cluster))
-        add_network_filter(listener, filter_, position)
+        add_network_filter(listener, filter_, position if options.location else position_before(TCP_PROXY))
+    elif not has_requests and arguments.direction == "inbound":
+        raise ValueError("an HttpService cannot authorize TCP connections")
+
+
+def _may_change_requests(config: ExtAuthzConfig) -> bool:
+    if config.http_service is None:
+        return True
+    response = config.http_service.authorization_response
+    return bool(response.allowed_upstream_headers or response.allowed_upstream_headers_to_append)
+
+
+def _repeat_access_control(manager: Message) -> None:
+    """Check requests again before the router: intentions may rely on a header that the service overwrites."""
+    if access_control := next((item for item in manager.http_filters if item.name == RBAC), None):
+        manager.http_filters.insert(len(manager.http_filters) - 1, access_control)
 
 
 def network_filter(config: ExtAuthzConfig, cluster: str) -> Message:

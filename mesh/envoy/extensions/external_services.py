@@ -14,8 +14,7 @@ from model.go.durations import SECOND
 
 def local_cluster(name: str, target: Target, protocol: AppProtocol) -> Cluster:
     """Return the cluster of a service on the proxy's host."""
-    host, _, port = target.uri.rpartition(":")
-    host = "127.0.0.1" if host == "localhost" else host.strip("[]")
+    host, port = target.split_uri()
     return Cluster(name, discovery="static", endpoints=(Endpoint(host, int(port)),), protocol=protocol)
 
 

@@ -26,7 +26,7 @@ def position_at(location: str, name: str) -> FindPosition:
     """Return the position of `InsertOptions`: First, Last, BeforeFirstMatch … of a name; Last without a match."""
 
     def find_position(names: list[str]) -> int:
-        if location in ("", "First"):
+        if location == "First":
             return 0
         matches = [position for position, present in enumerate(names) if present == name]
         if location == "Last" or not matches:

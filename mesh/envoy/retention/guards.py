@@ -1,7 +1,6 @@
 """Guards: filters that may refuse calls by rules that lictor does not know."""
 
 import functools
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
@@ -14,18 +13,17 @@ from mesh import naming
 from mesh.envoy.messages import Message, encode_resource, pack, unpack
 from mesh.envoy.resource import LISTENER, ROUTES, Resource, Resources
 from mesh.envoy.retention.state import RetiredChain, parse_listener
+from mesh.extensions.builtin import MAY_RESPOND
 
 _Manager = http_connection_manager_pb2.HttpConnectionManager
 _DISABLED = pack(route_components_pb2.FilterConfig(disabled=True))
-_MAY_RESPOND = re.compile(rb"respond|(?:require|dofile|\bload|loadfile|loadstring)\b")
-"""Matches a script that responds, or that runs other code."""
 
 
 def is_guard(item: Message) -> bool:
     """Return whether a network filter or an HTTP filter is a guard."""
     kind = item.typed_config.type_url.rpartition(".")[2]
     if kind == "Lua":
-        return bool(_MAY_RESPOND.search(item.typed_config.value))
+        return bool(MAY_RESPOND.search(item.typed_config.value))
     return kind in ("ExtAuthz", "Wasm") or naming.is_plugin_filter(item.name)
 
 

@@ -1,0 +1,96 @@
+"""Which proxies and resources Consul's extensions change, and the addresses that callers use."""
+
+import pytest
+
+pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
+
+from mesh.envoy.resource import CLUSTER, LISTENER
+from mesh.envoy.translate import translate_snapshot
+from mesh.snapshot.dependencies import QueryResult
+from mesh.snapshot.settings import Settings
+from model.structs.catalog import CheckServiceNode, Node, NodeService
+from model.structs.queries import PreparedQueryExecuteResponse
+from tests.mesh.snapshot.world import TAIL, World, listener
+
+FUNCTION = {"Name": "builtin/aws/lambda", "Arguments": {"ARN": "arn:aws:lambda:eu-west-1:111111111111:function:f"}}
+DIRECT = {"TransparentProxy": {"DialedDirectly": True}}
+
+
+def invokes_function(snapshot):
+    resources = translate_snapshot(snapshot)
+    has_cluster = any(b"lambda.eu-west-1" in item.encoded for item in resources[CLUSTER].values())
+    assert has_cluster == any(b"http.aws_lambda" in item.encoded for item in resources[LISTENER].values())
+    return has_cluster
+
+
+async def test_a_terminating_gateway_invokes_its_functions_in_place_of_the_callers():
+    world = World()
+    await world.write(Kind="service-defaults", Name="f", Protocol="http", EnvoyExtensions=[FUNCTION])
+    caller = await world.sidecar("caller", Upstreams=[{"DestinationName": "f", "LocalBindPort": 9000}])
+    gateway = await world.register("gw", "10.0.0.5", "critical", Service="gw", Kind="terminating-gateway", Port=8443)
+    assert [invokes_function(await world.compose(proxy)) for proxy in (caller, gateway)] == [True, False]
+    await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "f"}])
+    assert [invokes_function(await world.compose(proxy)) for proxy in (caller, gateway)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "script", "applies"),
+    [
+        ("proxy-defaults", "global", "-- adds a header", False),
+        ("proxy-defaults", "global", "request:respond()", True),
+        ("service-defaults", "gw", "-- adds a header", True),
+    ],
+)
+async def test_a_gateway_inherits_only_global_scripts_that_may_refuse_calls(kind, name, script, applies):
+    world = World()
+    lua = {"Name": "builtin/lua", "Arguments": {"Listener": "outbound", "Script": script}}
+    await world.write(Kind=kind, Name=name, EnvoyExtensions=[lua])
+    gateway = await world.register("gw", "10.0.0.5", Service="gw", Kind="ingress-gateway", Port=8443)
+    assert bool((await world.compose(gateway)).extensions) == applies
+
+
+async def test_an_authorization_service_is_found_behind_a_redirect():
+    world = World()
+    await world.write(Kind="service-resolver", Name="authz", Redirect={"Service": "opa"})
+    config = {"GrpcService": {"Target": {"Service": {"Name": "authz"}}}}
+    extension = {"Name": "builtin/ext-authz", "Arguments": {"Config": config}}
+    await world.write(Kind="service-defaults", Name="web", EnvoyExtensions=[extension])
+    web = await world.sidecar("web", Upstreams=[{"DestinationName": "authz", "LocalBindPort": 9000}])
+    assert [item.cluster for item in (await world.compose(web)).extensions] == [f"opa.{TAIL}"]
+
+
+async def test_an_address_that_is_dialed_directly_belongs_to_its_latest_instance():
+    world = World()
+    caller = await world.sidecar("caller", Mode="transparent")
+    for name in ("middle", "zero", "latest"):
+        await world.sidecar(name, "10.0.0.2", **DIRECT)
+    (chain,) = (
+        item for item in listener(await world.compose(caller), "outbound").chains if "10.0.0.2" in item.addresses
+    )
+    assert [f"latest.{TAIL}" in share.cluster for share in chain.proxy.clusters] == [True]
+
+
+async def test_manual_addresses_lead_to_a_service_with_instances():
+    world = World()
+    await world.sidecar("db", "10.0.0.2")
+    await world.server.call("Internal.AssignManualServiceVIPs", service="db", manual_vips=["10.9.0.1"])
+    snapshot = await world.compose(await world.sidecar("caller", Mode="transparent"))
+    (chain,) = (item for item in listener(snapshot, "outbound").chains if "10.9.0.1" in item.addresses)
+    assert (len(chain.addresses), chain.proxy.clusters[0].cluster) == (2, f"db.{TAIL}")
+
+
+@pytest.mark.parametrize(("datacenter", "address"), [("dc2", "192.0.2.1"), ("dc1", "10.0.0.2")])
+async def test_a_query_in_another_datacenter_finds_addresses_for_its_caller(datacenter, address):
+    world = World()
+    upstream = {"DestinationType": "prepared_query", "DestinationName": "q", "Datacenter": "dc2", "LocalBindPort": 9000}
+    await world.compose(await world.sidecar("caller", Upstreams=[upstream]))
+    query = next(item for item in world.asked if isinstance(item, QueryResult))
+    row = CheckServiceNode(node=Node(address="10.0.0.2", tagged_addresses={"wan": "192.0.2.1"}), service=NodeService())
+    instances = query.extract(PreparedQueryExecuteResponse(datacenter=datacenter, nodes=[row]))
+    assert [endpoint.address for endpoint in instances.endpoints] == [address]
+
+
+def test_settings_have_consuls_other_spellings():
+    settings = Settings({"a": 1, "b": "T", "c": "0", "type": "strict_dns"}, "", pytest.fail)
+    assert [settings.flag(name, default=name == "c") for name in "abc"] == [True, True, False]
+    assert settings.choice("type", ("STRICT_DNS", "LOGICAL_DNS")) == "STRICT_DNS"
