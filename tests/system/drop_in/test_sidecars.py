@@ -1,0 +1,237 @@
+"""What callers see through sidecars: tokens, extensions, custom configuration, sockets, and the built-in proxy."""
+
+import json
+import socket
+import subprocess
+import uuid
+
+import pytest
+
+from tests.mesh.envoy.issuer import issuer
+from tests.support.mesh import Mesh, Service, ask
+from tests.support.process import free_ports
+from tests.support.waiting import until
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings, establish_peering
+from tests.system.drop_in.web_server import serve
+
+TYPES = "type.googleapis.com/envoy"
+PASSING = {"TTL": "1h", "Status": "passing"}
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    server = shared_lab.start_server(acl=acl_settings(tokens={"default": MANAGEMENT_TOKEN}))
+    server.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
+    server.write_entry("service-intentions", "*", Sources=[{"Name": "*", "Action": "allow"}])
+    server.put("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+    return server
+
+
+@pytest.fixture(scope="module")
+def mesh(server):
+    with Mesh(server, server.folder / "mesh") as mesh:
+        yield mesh
+
+
+@pytest.fixture(scope="module")
+def ports(mesh):
+    """The upstreams of `web`."""
+    names = ("vault", "checked", "raw", "split", "traced", "permissive")
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
+    upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
+    mesh.service("web", proxy={"Upstreams": upstreams})
+    return ports
+
+
+def permit(server, name, *permissions):
+    server.write_entry("service-intentions", name, Sources=[{"Name": "web", "Permissions": list(permissions)}])
+
+
+def authorize_with(server, name, protocol, uri, **service):
+    config = {"HttpService": {"Target": {"URI": uri, "Timeout": "10s"}, **service}}
+    extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": config}}
+    server.write_entry("service-defaults", name, Protocol=protocol, EnvoyExtensions=[extension])
+
+
+def exchange(address, data=b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"):
+    """Return the last line of the response at a port or a socket; "" without one."""
+    with socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET) as connection:
+        connection.settimeout(10)
+        try:
+            connection.connect(address)
+            connection.sendall(data)
+            return connection.makefile("rb").read().rpartition(b"\n")[2].decode(errors="replace")
+        except OSError:
+            return ""
+
+
+def test_a_request_without_the_token_of_a_permission_gets_no_later_allowance(server, mesh, ports):
+    provider, sign = issuer("login")
+    server.put("config", provider)
+    mesh.service("vault")
+
+    def for_role(action, role):
+        requirement = {"Providers": [{"Name": "login", "VerifyClaims": [{"Path": ["role"], "Value": role}]}]}
+        return {"Action": action, "HTTP": {"PathPrefix": "/admin"}, "JWT": requirement}
+
+    def statuses():
+        tokens = ({}, {"authorization": sign(role="admin")}, {"authorization": sign(role="guest")})
+        return [ask(ports["vault"])[0], *(ask(ports["vault"], "/admin", **token)[0] for token in tokens)]
+
+    others = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
+    permit(server, "vault", for_role("allow", "admin"), others)
+    until(lambda: statuses() == [200, 403, 200, 403])
+    permit(server, "vault", for_role("deny", "guest"), others)
+    until(lambda: statuses() == [200, 403, 403, 403])
+
+
+def test_an_authorization_service_sees_only_what_intentions_allow(server, mesh, ports):
+    permit(server, "checked", {"Action": "allow", "HTTP": {"PathPrefix": "/open"}})
+    with serve(lambda request: 401) as authorizer:
+        authorize_with(server, "checked", "http", f"http://127.0.0.1:{authorizer.server_port}")
+        mesh.service("checked")
+        until(lambda: ask(ports["checked"], "/open")[0] == 401)
+        assert ask(ports["checked"], "/closed")[0] == 403
+        assert {request.path for request in authorizer.requests} == {"/open"}
+
+
+def test_intentions_also_see_the_headers_of_an_authorization_service(lictor_only, server, mesh, ports):
+    permit(server, "raw", {"Action": "allow", "HTTP": {"Header": [{"Name": "location", "Exact": "/forged"}]}})
+    with serve() as authorizer:
+        uri, overwriting = f":{authorizer.server_port}", {"AllowedUpstreamHeaders": [{"Exact": "location"}]}
+        authorize_with(server, "raw", "http", uri, AuthorizationResponse=overwriting)
+        mesh.service("raw")
+        until(lambda: ask(ports["raw"], location="/forged")[0] == 403 and authorizer.requests)
+
+
+def test_a_required_http_authorization_service_does_not_leave_tcp_unchecked(server, mesh):
+    authorize_with(server, "stream", "tcp", "127.0.0.1:1")
+    mesh.service("stream")
+    until(lambda: "ext-authz" in server.log.read_text())
+    assert "public_listener" not in ask(mesh.admin["stream"], "/listeners")[1]
+
+
+def test_a_route_changes_headers_after_a_single_split(server, mesh, ports):
+    split = {"Weight": 100, "RequestHeaders": {"Set": {"x-tier": "split", "x-debug": "1", "x-split": "1"}}}
+    server.write_entry("service-splitter", "split", Splits=[split])
+    changes = {"Set": {"x-tier": "route"}, "Remove": ["x-debug"]}
+    server.write_entry("service-router", "split", Routes=[{"Destination": {"RequestHeaders": changes}}])
+    service = mesh.service("split")
+    wanted = {"x-tier": "route", "x-debug": None, "x-split": "1"}
+    until(lambda: ask(ports["split"]) and {name: service.headers.get(name) for name in wanted} == wanted)
+
+
+def test_invalid_tracing_is_ignored_and_logs_can_name_the_caller(mesh, ports, tmp_path):
+    log = tmp_path / "access.log"
+    logs = {"Enabled": True, "Type": "file", "Path": str(log), "TextFormat": "from %DYNAMIC_METADATA(consul:service)%"}
+    mesh.service("traced", proxy={"Config": {"envoy_listener_tracing_json": "{"}, "AccessLogs": logs})
+    until(lambda: ask(ports["traced"]) == (200, "traced"))
+    until(lambda: "from web" in log.read_text(), interval=0.5)
+
+
+def test_the_permissive_mode_does_not_open_a_proxy_that_is_not_transparent(server, mesh, ports):
+    server.write_entry("service-defaults", "permissive", Protocol="http", MutualTLSMode="permissive")
+    service = Service("permissive")
+    mesh.callback(service.shutdown)
+    sidecar = {"Address": "127.0.0.9", "Port": service.server_port, "Checks": [PASSING]}
+    server.put(
+        "agent/service/register",
+        {"Name": "permissive", "Port": service.server_port, "Connect": {"SidecarService": sidecar}},
+    )
+    mesh.envoy("permissive")
+    until(lambda: ask(ports["permissive"]) == (200, "permissive"))
+    assert exchange(("127.0.0.9", service.server_port)) != "permissive"
+
+
+def test_a_custom_listener_finds_a_custom_cluster_by_its_name(mesh):
+    (port,) = free_ports(1)
+    source = {"eds_config": {"ads": {}, "resource_api_version": "V3"}}
+    cluster = {"name": "own", "connect_timeout": "5s", "type": "EDS", "eds_cluster_config": source}
+    proxy = {"@type": f"{TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy", "stat_prefix": "x", "cluster": "own"}
+    listener = {
+        "name": "own",
+        "address": {"socket_address": {"address": "127.0.0.1", "port_value": port}},
+        "filter_chains": [{"filters": [{"name": "envoy.filters.network.tcp_proxy", "typed_config": proxy}]}],
+    }
+    config = {
+        "envoy_cluster_json": json.dumps({"@type": f"{TYPES}.config.cluster.v3.Cluster", **cluster}),
+        "envoy_listener_json": json.dumps({"@type": f"{TYPES}.config.listener.v3.Listener", **listener}),
+    }
+    mesh.service(
+        "custom", proxy={"Upstreams": [{"DestinationName": "custom", "LocalBindPort": port, "Config": config}]}
+    )
+    until(lambda: ask(port) == (200, "custom"))
+
+
+def test_sockets_may_be_relative_or_abstract(mesh, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    name = uuid.uuid4().hex
+    upstreams = [
+        {"DestinationName": "sockets", "LocalBindSocketPath": "relative.sock"},
+        {"DestinationName": "sockets", "Datacenter": "dc1", "LocalBindSocketPath": f"@{name}"},
+    ]
+    mesh.service("sockets", proxy={"Upstreams": upstreams})
+    until(lambda: exchange("relative.sock") == exchange(f"\0{name}") == "sockets")
+
+
+def test_overrides_reach_redirect_targets_passthrough_and_the_local_endpoint(server, mesh):
+    def patch(kind, direction, path, value, **more):
+        selection = {"ResourceType": kind, "TrafficDirection": direction, **more}
+        return {"ResourceFilter": selection, "Op": "add", "Path": path, "Value": value}
+
+    patches = [
+        patch("cluster", "outbound", "/per_connection_buffer_limit_bytes", 7001, Services=[{"Name": "old"}]),
+        patch("cluster", "outbound", "/respect_dns_ttl", True),
+        patch("cluster-load-assignment", "inbound", "/policy/overprovisioning_factor", 7002),
+    ]
+    extension = {"Name": "builtin/property-override", "Arguments": {"Patches": patches}}
+    server.write_entry("service-defaults", "patched", EnvoyExtensions=[extension])
+    server.write_entry("service-resolver", "old", Redirect={"Service": "new"})
+    upstream_port, outbound_port = free_ports(2)
+    proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": outbound_port}}
+    mesh.service("patched", proxy=proxy | {"Upstreams": [{"DestinationName": "old", "LocalBindPort": upstream_port}]})
+
+    def read_patched():
+        dump = json.loads(ask(mesh.admin["patched"], "/config_dump?resource=dynamic_active_clusters")[1])
+        clusters = {row["cluster"]["name"].partition(".")[0]: row["cluster"] for row in dump.get("configs", ())}
+        return [
+            clusters.get("new", {}).get("per_connection_buffer_limit_bytes"),
+            clusters.get("original-destination", {}).get("respect_dns_ttl"),
+            clusters.get("local_app", {}).get("load_assignment", {}).get("policy"),
+        ]
+
+    until(lambda: read_patched() == [7001, True, {"overprovisioning_factor": 7002}], interval=0.5)
+
+
+def test_the_built_in_proxy_prefers_passing_instances(server, mesh):
+    mesh.service("db", "well")
+    mesh.service("db", "unwell")
+    server.put("agent/check/warn/unwell-proxy-up")
+    (port,) = free_ports(1)
+    sidecar = {"Port": free_ports(1)[0], "Proxy": {"Upstreams": [{"DestinationName": "db", "LocalBindPort": port}]}}
+    server.put("agent/service/register", {"Name": "plain", "Port": 1, "Connect": {"SidecarService": sidecar}})
+    until(lambda: all("public_listener" in ask(mesh.admin[name], "/listeners")[1] for name in ("well", "unwell")))
+    until(lambda: len(server.get("health/connect/db?passing")) == 1)
+    command, environment = server.command("connect", "proxy", "-sidecar-for=plain")
+    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as proxy:
+        try:
+            until(lambda: ask(port) == (200, "well"))
+            assert {ask(port)[1] for _ in range(20)} == {"well"}
+        finally:
+            proxy.kill()
+
+
+def test_a_peer_decides_the_protocol_of_its_service(shared_lab, server, mesh):
+    peer = shared_lab.start_server(datacenter="east")
+    establish_peering(server, peer)
+    peer.write_entry("exported-services", "default", Services=[{"Name": "far", "Consumers": [{"Peer": "dc1"}]}])
+    gateway = {"Kind": "mesh-gateway", "Name": "gateway", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+    peer.put("agent/service/register", gateway)
+    with Mesh(peer, peer.folder / "mesh") as exporter:
+        service = exporter.service("far")
+        exporter.envoy("gateway", "-proxy-id=gateway")
+        (port,) = free_ports(1)
+        upstream = {"DestinationName": "far", "DestinationPeer": "east", "LocalBindPort": port}
+        mesh.service("near", proxy={"Upstreams": [upstream | {"Config": {"protocol": "http"}}]})
+        until(lambda: ask(port) == (200, "far"))
+        assert "x-request-id" not in service.headers
