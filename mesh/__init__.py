@@ -10,7 +10,7 @@ Pure.
     services/      validates registered services, and merges their central defaults
     gateways/      binds gateways to routes and services
     chains         compiles the discovery chain of a service
-    dialects       where a route means one thing in Consul, and another in Istio and the Gateway API
+    dialects       where an entry means one thing in Consul, and another in Istio and the Gateway API
     snapshot/      composes the full configuration of one proxy; envoy/ translates it
     extensions/    the arguments of `EnvoyExtensions`
     wasm/          pulls the modules of plugins from registries, sans-IO

@@ -21,7 +21,7 @@ from kubernetes_controller.gateways.references import (
 from mesh.documents.gateway_api.listeners import client_validation_problem
 from mesh.documents.gateway_api.service_routes import LINKERD
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
-from mesh.gateways.hosts import ANY, common_hosts
+from mesh.hosts import ANY, common_hosts
 
 KINDS = {
     "HTTP": ("HTTPRoute", "GRPCRoute"),

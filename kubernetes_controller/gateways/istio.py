@@ -9,7 +9,7 @@ from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.gateways.objects import Key
 from mesh.documents.istio import services
 from mesh.documents.istio.traffic.gateway_routes import gateway_key
-from mesh.gateways.hosts import ANY, covers
+from mesh.hosts import ANY, covers
 
 
 class _Port(msgspec.Struct, frozen=True):

@@ -28,8 +28,8 @@ from mesh.entries.gateway_tokens import requirement_problem
 from mesh.entries.gateways import check_limits
 from mesh.entries.tls import check_tls
 from mesh.entries.traffic import cors_problem, methods_problem, regex_problem, regex_rewrite_problem, retry_problem
-from mesh.gateways.hosts import ANY, is_gateway_host
 from mesh.headers import MAX_PARAMETER_BYTES, headers_problem, headers_size_problem, line_problem
+from mesh.hosts import ANY, is_gateway_host
 from mesh.ranges import check_client_address
 from mesh.services.ports import port_problem
 from model.errors import RpcError

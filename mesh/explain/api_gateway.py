@@ -12,7 +12,7 @@ from mesh.explain.policies import check_gateway
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain, tcp_branches
 from mesh.explain.timeouts import report_route_timeouts, report_timeout
-from mesh.gateways.hosts import ANY, most_specific_listener
+from mesh.hosts import ANY, most_specific_listener
 from mesh.policies.rules import jwt_requirements
 from mesh.requests import RequestMatch
 from mesh.snapshot.endpoints import endpoints_of

@@ -8,7 +8,7 @@ import msgspec
 from mesh.chains import L7_PROTOCOLS, UDP, protocol_of
 from mesh.entries.api_gateways import has_local_responses, hosts_of, target_ports
 from mesh.entries.gateway_tokens import providers_of
-from mesh.gateways.hosts import ANY, common_hosts
+from mesh.hosts import ANY, common_hosts
 from mesh.lookup import Lookup
 from model.go.time import GoTime
 from model.kinds import EntryKind

@@ -15,7 +15,7 @@ from cryptography import x509
 
 from mesh import naming
 from mesh.entries.api_gateways import hosts_of
-from mesh.gateways.hosts import without_port
+from mesh.hosts import without_port
 from mesh.identity.certificates import Address, unmap_address
 from mesh.lookup import Lookup
 from mesh.naming import TOP_LEVEL_DOMAIN, AgentIdentity, Identity, ServerIdentity, ServiceIdentity

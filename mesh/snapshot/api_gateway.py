@@ -9,8 +9,8 @@ from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.api_gateways import has_own_certificate
 from mesh.entries.gateway_tokens import accepted_tokens
-from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.headers import DEFAULT_HEADERS_KB
+from mesh.hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.policies.rules import jwt_requirements
 from mesh.requests import DirectResponse, Normalization, RequestMatch, Route, VirtualHost
 from mesh.snapshot.authorization import compose_provider

@@ -65,14 +65,19 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
 
 
 def _is_only_for_sidecars(draft: Draft, extension: EnvoyExtension) -> bool:
-    """Return whether a gateway merely inherits a patch, or a script that refuses no calls, from the global defaults."""
+    """Return whether a gateway merely inherits a patch or a script from the global defaults.
+
+    Earlier releases ran those scripts at gateways, so one stays if it may protect the services there.
+    """
     if KINDS.get(extension.name) not in (Lua, PropertyOverride):
         return False
     defaults = draft.require(Entry(EntryKind.PROXY_DEFAULTS, "global", draft.datacenter))
     if defaults is None or extension not in (defaults.envoy_extensions or ()):
         return False
     arguments = decode_arguments(extension)
-    return not (isinstance(arguments, Lua) and MAY_RESPOND.search(arguments.script.encode(errors="replace")))
+    script = arguments.script if isinstance(arguments, Lua) else ""
+    may_sanitize = "remove" in script or "replace" in script
+    return not (may_sanitize or MAY_RESPOND.search(script.encode(errors="replace")))
 
 
 def _is_behind_gateway(draft: Draft, upstream: Upstream) -> bool:

@@ -10,7 +10,7 @@ from mesh import requests
 from mesh.chains import L7_PROTOCOLS
 from mesh.dialects import has_kubernetes_dialect
 from mesh.entries.api_gateways import hosts_of, responds_locally
-from mesh.gateways.hosts import common_hosts, most_specific_listener
+from mesh.hosts import common_hosts, most_specific_listener
 from mesh.naming import NO_CLUSTER
 from mesh.snapshot.calls.extensions import scale_copies
 from mesh.snapshot.draft import Draft

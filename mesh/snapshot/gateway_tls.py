@@ -8,7 +8,7 @@ from cryptography import x509
 
 from mesh import naming
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
-from mesh.gateways.hosts import ANY, covers
+from mesh.hosts import ANY, covers
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateway_routes import list_targets
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions

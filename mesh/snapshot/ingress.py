@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.gateways.hosts import ANY, without_port
+from mesh.hosts import ANY, without_port
 from mesh.requests import VirtualHost
 from mesh.snapshot import parts
 from mesh.snapshot.dependencies import GatewayServices

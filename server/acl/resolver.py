@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
@@ -22,7 +22,6 @@ from server.acl.token_authorizer import TokenAuthorizer
 from server.state.acl import Acl, is_expired
 
 if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
-    from server.acl.remote import RemoteTokens
     from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
@@ -60,6 +59,22 @@ class ConfiguredToken(NamedTuple):
         return TokenAuthorizer(self.accessor, self.rules, default_allow=False, has_namespaces=True)
 
 
+class RemoteTokenSource(Protocol):
+    """The interface of `server.acl.remote.RemoteTokens`."""
+
+    async def refresh(self, secret: str, replica: "Resolver") -> None:
+        """Read a token's permissions."""
+
+    def token(self, secret: str) -> ACLToken:
+        """Return a token that `refresh` has read. Raises RpcError."""
+
+    def authorizer(self, secret: str) -> TokenAuthorizer:
+        """Return the authorizer of a token that `refresh` has read. Raises RpcError."""
+
+    async def close(self) -> None:
+        """Cancel the reads in flight."""
+
+
 class Resolver:
     """Resolves tokens against the state that `store` returns; `now` returns nanoseconds since the epoch."""
 
@@ -70,7 +85,7 @@ class Resolver:
         store: Callable[[], "Store"],
         now: Callable[[], int],
         replication_secret: Callable[[], str] = lambda: "",
-        remote_tokens: "RemoteTokens | None" = None,
+        remote_tokens: RemoteTokenSource | None = None,
     ) -> None:
         self.settings = settings
         self._datacenter = datacenter

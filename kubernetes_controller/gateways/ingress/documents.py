@@ -6,7 +6,7 @@ from typing import Any
 
 from kubernetes_controller.gateways.ingress.hosts import Match, PathTarget
 from kubernetes_controller.gateways.objects import GROUP, Key
-from mesh.gateways.hosts import ANY, most_specific_listener
+from mesh.hosts import ANY, most_specific_listener
 
 _HTTP = "http"
 _FORGEABLE = ["X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded"]

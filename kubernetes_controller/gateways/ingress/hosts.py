@@ -13,7 +13,7 @@ from kubernetes_controller.gateways.objects import Key
 from kubernetes_controller.gateways.references import ProblemOf
 from mesh.documents.document import DENIES_MORE, NO_EFFECT, Problem, Reference
 from mesh.entries.direct_responses import HOST
-from mesh.gateways.hosts import ANY
+from mesh.hosts import ANY
 
 SHARED_HOSTS = "lictor.io/shared-hosts"
 """The annotation of an IngressClass that lets several namespaces have paths of one host."""

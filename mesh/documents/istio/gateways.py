@@ -11,7 +11,7 @@ from mesh.documents.istio.topology import PROXY_CONFIG, read_annotation
 from mesh.documents.names import GatewayPlacement, own_gateway_key
 from mesh.documents.routing import Route
 from mesh.entries.tls import SUITES
-from mesh.gateways.hosts import ANY
+from mesh.hosts import ANY
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,

@@ -8,7 +8,7 @@ import msgspec
 from mesh.documents.document import NO_EFFECT, Document
 from mesh.documents.draft import Draft
 from mesh.entries.api_gateways import normalize_gateway
-from mesh.gateways.hosts import ANY
+from mesh.hosts import ANY
 from model.errors import RpcError
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
 

@@ -129,8 +129,7 @@ async def test_a_new_version_that_is_invalid_does_not_leave_the_earlier_one_open
 
 
 async def test_connections_are_denied_where_the_protocol_cannot_change(cluster: SimulatedCluster) -> None:
-    listener = {"Port": 80, "Protocol": "tcp", "Services": [{"Name": "web"}]}
-    cluster.servers.put(Kind="ingress-gateway", Name="edge", Listeners=[listener])
+    cluster.servers.put(Kind="service-resolver", Name="web", Failover={"*": {"Service": "tcp-only"}})
     cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NO_POSTS}}}")
     await cluster.sync()
     assert not allowed(cluster, "") and cluster.conditions["prod/a"]["reason"] == "DeniesMore"

@@ -12,7 +12,7 @@ from kubernetes_controller.gateways.ingress.annotations import review_annotation
 from kubernetes_controller.gateways.ingress.hosts import SHARED_HOSTS
 from kubernetes_controller.gateways.objects import CONTROLLER
 from mesh.entries.api_gateways import hosts_of
-from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
+from mesh.hosts import ANY, common_hosts, most_specific_listener
 from mesh.snapshot.gateway_routes import has_consul_order, ranked_matches
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
 

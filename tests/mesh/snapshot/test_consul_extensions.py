@@ -38,6 +38,7 @@ async def test_a_terminating_gateway_invokes_its_functions_in_place_of_the_calle
     [
         ("proxy-defaults", "global", "-- adds a header", False),
         ("proxy-defaults", "global", "request:respond()", True),
+        ("proxy-defaults", "global", "request:headers():remove('x-user')", True),
         ("service-defaults", "gw", "-- adds a header", True),
     ],
 )

@@ -116,11 +116,14 @@ async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None
     assert found == {name: (Endpoint("10.0.0.1", 8503),), theirs: (Endpoint("2001:db8::1", 443),)}
 
 
-async def _imported(trust_domain: str = THEIRS, has_namespaces: bool = False, **intentions: Any) -> World:
+async def _imported(
+    trust_domain: str = THEIRS, has_namespaces: bool = False, protocol: str = "", **intentions: Any
+) -> World:
     """A cluster that has imported east's `web`, which claims to be in that trust domain."""
     there, here = World(), World()
     await there.sidecar("web", LocalServicePorts=PORTS)
-    await there.write(Kind="service-defaults", Name="web", Ports=[{"Name": "Metrics", "Protocol": "http"}])
+    ports = [{"Name": "Metrics", "Protocol": "http"}]
+    await there.write(Kind="service-defaults", Name="web", Protocol=protocol, Ports=ports)
     await there.register("gw", "203.0.113.1", Service="gw", Kind="mesh-gateway", Port=8443)
     if intentions:
         await there.write(Kind="service-intentions", Name="web", **intentions)
@@ -151,8 +154,8 @@ async def test_a_service_of_a_peer_is_called_by_its_own_names_through_its_gatewa
     ("protocol", "limits", "seconds"), [("tcp", {}, 0), ("http", {}, 30), ("grpc", {"max_connections": 2}, 0)]
 )
 async def test_http_connections_to_a_peer_are_replaced(protocol, limits, seconds) -> None:
-    here = await _imported()
-    config = {"protocol": protocol, "limits": limits}
+    here = await _imported(protocol=protocol)
+    config = {"limits": limits}
     upstream = {"DestinationName": "web", "DestinationPeer": "east", "LocalBindPort": 9000, "Config": config}
     snapshot = await here.compose(await here.sidecar("client", Upstreams=[upstream]))
     (to_peer,) = (one for one in snapshot.clusters if one.service == "web")

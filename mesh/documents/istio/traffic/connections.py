@@ -10,7 +10,7 @@ from mesh.documents.istio.traffic.hosts import Host, port_protocol, select_calle
 from mesh.documents.istio.traffic.matches import LEFT_OUT, Origin, read_origin
 from mesh.documents.istio.traffic.routes import Target, read_targets
 from mesh.documents.routing import Backend, compose_tcp_route
-from mesh.gateways.hosts import covers
+from mesh.hosts import covers
 from model.kinds import EntryKind
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverRedirect, TCPRoute
 

@@ -18,7 +18,7 @@ from mesh.documents.istio.traffic.routes import ReadRoute, Target
 from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT, GatewayPlacement, Unresolved, own_gateway_key
 from mesh.documents.routing import Backend, Route, compose_tcp_route
 from mesh.entries.virtual_services import gateway_route_name
-from mesh.gateways.hosts import ANY, common_hosts, covers
+from mesh.hosts import ANY, common_hosts, covers
 from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
