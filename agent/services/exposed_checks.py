@@ -2,6 +2,9 @@
 
 So an agent can check services that accept connections only from their proxy, such as in a Pod. Every such check has
 its own port, from `ports.expose_min_port` up. The proxy opens it for the path of the check, and for this agent.
+
+A check keeps its port over a restart of the agent. Proxies keep their listeners meanwhile, so at another port the check
+would get the answers of another service.
 """
 
 import logging
@@ -13,6 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from agent.services.local_state import LocalState
+from agent.services.registration_store import RegistrationStore
 from mesh.snapshot.settings import find_bind_address
 from model.go.errors import format_address, split_address
 from model.kinds import CONNECT_PROXY
@@ -38,10 +42,20 @@ class ExposedChecks:
     `is_served` returns whether a proxy opens such ports at all: the built-in one, which ignores paths, does not.
     """
 
-    def __init__(self, local: LocalState, lowest: int, highest: int, is_served: Callable[[ScopedID], bool]) -> None:
+    def __init__(
+        self,
+        local: LocalState,
+        store: RegistrationStore,
+        lowest: int,
+        highest: int,
+        is_served: Callable[[ScopedID], bool],
+    ) -> None:
         self._local = local
+        self._store = store
         self._range = range(lowest, highest + 1) if lowest > 0 else range(0)
         self._checks: dict[ScopedID, _ExposedCheck] = {}
+        self._reserved = store.load_exposed_ports()
+        """The ports from before the restart, of checks that are not exposed again yet."""
         self._proxies: dict[ScopedID, ScopedID] = {}
         """The proxies that expose checks, and the IDs of their services."""
         self._published: dict[ScopedID, tuple[ExposePath, ...]] = {}
@@ -49,6 +63,12 @@ class ExposedChecks:
         self.on_change: list[Callable[[ScopedID], None]] = []
         self._is_served = is_served
         local.on_change.append(self._on_service_change)
+
+    def release_unused_ports(self) -> None:
+        """Release the reserved ports of checks that do not exist, once all registrations are loaded."""
+        for check_id in self._reserved.keys() - self._local.checks.keys():
+            del self._reserved[check_id]
+            self._store.discard("checks/ports", check_id)
 
     def _on_service_change(self, changed_id: ScopedID) -> None:
         """Update the ports after a change of a service or its checks."""
@@ -79,9 +99,9 @@ class ExposedChecks:
         added = [item for item in exposable if item not in self._checks]
         for check_id in removed:
             del self._checks[check_id]
+            self._store.discard("checks/ports", check_id)
         for check_id in added:
-            used = {exposed.port for exposed in self._checks.values()}
-            port = next((item for item in self._range if item not in used), None)
+            port = self._assign_port(check_id)
             if port is None:
                 log.warning("no free port between ports.expose_min_port and ports.expose_max_port: check=%s", check_id)
                 break
@@ -94,6 +114,18 @@ class ExposedChecks:
             self._published[proxy_id] = paths
             for callback in self.on_change:
                 callback(proxy_id)
+
+    def _assign_port(self, check_id: ScopedID) -> int | None:
+        """Return the port that a check had before the restart, or else the lowest free one; None if there is none."""
+        used = {exposed.port for exposed in self._checks.values()}
+        former = self._reserved.pop(check_id, 0)
+        if former in self._range and former not in used:
+            return former
+        used.update(self._reserved.values())
+        port = next((item for item in self._range if item not in used), None)
+        if port is not None:
+            self._store.write_exposed_port(check_id, port)
+        return port
 
     def _represents(self, proxy_id: ScopedID, service_id: ScopedID) -> bool:
         """Return whether a service has the proxy's destination name, for which its registration was authorized."""

@@ -3,7 +3,8 @@
 Below the data directory: `services/`, `checks/` (definitions and rows), `checks/state/` (the status of TTL checks,
 and its expiry). A file is named by the hash of the ID, so that any ID is valid. Writes are atomic; damaged files are
 reported and skipped. Names and contents are those of Consul's agents, so that an agent of either kind can continue
-with the files of the other. Only `services/defaults/`, the last central defaults of proxies, has a form of its own.
+with the files of the other. Two folders are lictor's own: `services/defaults/`, the last central defaults of proxies,
+and `checks/ports/`, the ports at which proxies expose checks.
 
 Each namespace but `default` has the same folders below `namespaces/NAME/`. Agents without namespaces do not look there,
 so they never take those registrations for ones in `default`.
@@ -35,7 +36,7 @@ from model.structs.config_rpc import ServiceConfigResponse
 
 log = logging.getLogger("lictor.agent")
 
-Kind = Literal["services", "services/defaults", "checks", "checks/state"]
+Kind = Literal["services", "services/defaults", "checks", "checks/state", "checks/ports"]
 _API_SOURCE = "remote"
 """Marks registrations by the API, not by configuration files."""
 _NAMESPACES = "namespaces"
@@ -55,6 +56,11 @@ class StoredDefaults(Wire, frozen=True):
 
     name: str = ""
     defaults: ServiceConfigResponse | None = None
+
+
+class _ExposedPort(Wire, frozen=True):
+    check_id: str = ""
+    port: int = 0
 
 
 class RegistrationStore:
@@ -131,6 +137,27 @@ class RegistrationStore:
         except (OSError, WireError) as error:
             log.error("cannot load the defaults of a proxy: file=%s error=%s", path, error)
         return StoredDefaults()
+
+    def write_exposed_port(self, check_id: ScopedID, port: int) -> None:
+        """Store the port at which a proxy exposes a check; a failure is only logged."""
+        if (path := self._path("checks/ports", check_id)) is None:
+            return
+        try:
+            replace_without_flush(path, pack(_ExposedPort(check_id.id, port)))
+        except OSError as error:
+            log.warning("The exposed port of a check will not survive a restart: check=%s error=%s", check_id, error)
+
+    def load_exposed_ports(self) -> dict[ScopedID, int]:
+        """Return the ports at which checks were exposed before the restart."""
+        ports = {}
+        for namespace, path, raw in self._read_files("checks/ports"):
+            try:
+                exposed = unpack(_ExposedPort, raw)
+            except WireError as error:
+                log.error("cannot load the exposed port of a check: file=%s error=%s", path, error)
+                continue
+            ports[ScopedID(exposed.check_id, namespace)] = exposed.port
+        return ports
 
     def discard(self, kind: Kind, identifier: ScopedID) -> None:
         """Remove an entry that is no longer needed; a failure is only logged."""

@@ -83,7 +83,11 @@ class Registrations:
         ports = config.ports
         self._reads_http = reads_http
         self.exposed = ExposedChecks(
-            local, ports.expose_min_port, ports.expose_max_port, lambda proxy_id: reads_http(proxy_id) is not False
+            local,
+            self._store,
+            ports.expose_min_port,
+            ports.expose_max_port,
+            lambda proxy_id: reads_http(proxy_id) is not False,
         )
         tools = ProbeContext(config.check_output_max_size)
         self.checks = CheckRunner(self._on_check_result, surroundings, tools, self._last_output, self._prepare_run)
@@ -109,6 +113,7 @@ class Registrations:
         finally:
             self._loading = False
         self.local.prefer_catalog_tags()
+        self.exposed.release_unused_ports()
         self._unchecked = set(self._pending_checks)
         if self._pending_checks:
             for service_id in (THE_NODE, *self.local.services):

@@ -125,6 +125,30 @@ def test_a_check_that_moves_is_exposed_by_the_proxy_of_its_new_service(server):
     assert [server.get("agent/checks")["moved"]["ExposedPort"]] == ports != [0]
 
 
+def test_exposed_checks_keep_their_ports_over_a_restart(lictor_only, lab):
+    def ports():
+        return {name: check["ExposedPort"] for name, check in client.get("agent/checks").items()}
+
+    def register(name):
+        sidecar = {"Port": 81, "Proxy": {"Expose": {"Checks": True}}, "Check": {"TTL": "1h"}}
+        check = {"HTTP": f"http://{closed_address()}", "Interval": "9000h"}
+        service = {"Name": name, "Port": 80, "Check": check, "Connect": {"SidecarService": sidecar}}
+        client.put("agent/service/register", service)
+
+    client = wait_for_api(lab.launch())
+    for name in ("gone", "a", "b", "c", "d"):
+        register(name)
+    freed = ports()["service:gone"]
+    client.put("agent/service/deregister/gone")
+    before = ports()
+    client.stop()
+    client.start()
+    wait_for_api(client)
+    assert ports() == before
+    register("new")
+    assert ports()["service:new"] == freed
+
+
 def test_the_family_of_wan_ipv6_is_not_checked(server):
     server.put("agent/service/register", {"Name": "any", "TaggedAddresses": {"wan_ipv6": {"Address": "192.0.2.1"}}})
 
