@@ -8,7 +8,7 @@ DIRECTIONS = ("inbound", "outbound")
 
 
 class BackOff(Wire, frozen=True):
-    """Pauses between attempts: 1 to 10 seconds by default."""
+    """Pauses between attempts: by default from one second, up to ten times the base."""
 
     base_interval: ReadableDuration = 0
     max_interval: ReadableDuration = 0

@@ -118,15 +118,20 @@ class Wasm(Arguments, frozen=True):
 def _code_problems(code: WasmCode) -> list[str]:
     result = []
     is_local = code.local not in (None, WasmLocal())
-    if is_local == (code.remote not in (None, WasmRemote())):
+    remote = code.remote or WasmRemote()
+    if is_local == bool(remote.http_uri.service.name or remote.http_uri.uri):
         result.append("VmConfig.Code must provide exactly one of Local or Remote data source")
     if is_local:
         return result
-    remote = code.remote or WasmRemote()
     if not remote.http_uri.service.name or not remote.http_uri.uri:
         result.append("both Service and URI are required for Remote data sources")
     if not remote.sha256:
         result.append("SHA256 checksum is required for Remote data sources")
+    back_off = remote.retry_policy.retry_back_off
+    if back_off.base_interval < 0:
+        result.append("RetryBackOff.BaseInterval must be greater than zero")
+    if back_off.max_interval and back_off.max_interval < back_off.base_interval:
+        result.append("RetryBackOff.MaxInterval must be greater than or equal to RetryBackOff.BaseInterval")
     return result
 
 

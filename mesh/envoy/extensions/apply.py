@@ -53,7 +53,7 @@ from mesh.envoy.versions import Release
 from mesh.extensions import own
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
-from mesh.extensions.base import Arguments
+from mesh.extensions.base import Arguments, BackOff, RetryPolicy
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
 from mesh.extensions.rules import COMBINED, ISTIO_METRICS, KINDS, LINKERD_IDENTITY, TELEMETRY, TRACING, version_matches
 from mesh.extensions.telemetry import ZIPKIN
@@ -346,14 +346,14 @@ def _plugin(arguments: Wasm, cluster: str) -> Message:
 def _remote_code(remote: WasmRemote, cluster: str) -> dict[str, Any]:
     if not cluster:
         raise ValueError(f'"{remote.http_uri.service.name}" is not among the upstreams of the proxy')
-    timeout = duration((remote.http_uri.timeout or SECOND) / SECOND)
+    timeout = duration((max(remote.http_uri.timeout, 0) or SECOND) / SECOND)
     code: dict[str, Any] = {
         "http_uri": {"uri": remote.http_uri.uri, "cluster": cluster, "timeout": timeout},
         "sha256": remote.sha256,
     }
     retry = remote.retry_policy
-    if retry.num_retries > 0:
-        code["retry_policy"] = retry_policy(retry)
+    if retry.num_retries > 0 or retry.retry_back_off != BackOff():
+        code["retry_policy"] = retry_policy(RetryPolicy(max(retry.num_retries, 1), retry.retry_back_off))
     return code
 
 

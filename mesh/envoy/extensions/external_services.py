@@ -57,11 +57,10 @@ def header_values(pairs: Iterable[HeaderPair] | None) -> list[dict[str, str]]:
 
 def retry_policy(policy: RetryPolicy) -> dict[str, Any]:
     """Translate the retries of such calls."""
-    back_off = policy.retry_back_off
+    # Envoy rejects a base below a millisecond, or above the maximum. Stored entries may have either.
+    base = max((policy.retry_back_off.base_interval or SECOND) / SECOND, 0.001)
+    longest = max(policy.retry_back_off.max_interval / SECOND or 10 * base, base)
     return {
         "num_retries": {"value": policy.num_retries},
-        "retry_back_off": {
-            "base_interval": duration((back_off.base_interval or SECOND) / SECOND),
-            "max_interval": duration((back_off.max_interval or 10 * SECOND) / SECOND),
-        },
+        "retry_back_off": {"base_interval": duration(base), "max_interval": duration(longest)},
     }

@@ -36,6 +36,19 @@ def test_methods_of_permissions_are_stored_in_upper_case(server):
     assert [source["Permissions"][0]["HTTP"]["Methods"] for source in sources] == [["POST"], ["POST"]]
 
 
+def test_the_source_of_wasm_code_is_validated(server):
+    def fields(**code):
+        arguments = {"Protocol": "http", "ListenerType": "inbound", "PluginConfig": {"VmConfig": {"Code": code}}}
+        return {"EnvoyExtensions": [{"Name": "builtin/wasm", "Arguments": arguments}]}
+
+    leftover = {"SHA256": "0" * 64}
+    server.write_entry("service-defaults", "plugged", **fields(Local={"Filename": "/a.wasm"}, Remote=leftover))
+    source = {"Service": {"Name": "files"}, "URI": "https://files/a.wasm"}
+    retries = {"RetryBackOff": {"BaseInterval": "10s", "MaxInterval": "5s"}}
+    remote = {**leftover, "HttpURI": source, "RetryPolicy": retries}
+    assert "RetryBackOff.MaxInterval" in refusal(server, "service-defaults", "plugged", **fields(Remote=remote))
+
+
 def test_a_denial_for_all_peers_is_refused(server):
     sources = [{"Name": "*", "Peer": "*", "Action": "deny"}]
     assert "cannot use wildcard" in refusal(server, "service-intentions", "peers", Sources=sources)
