@@ -116,7 +116,7 @@ def _check_settings(listener: IngressListener, service: IngressService, has_clus
     context = f'(service "{service.name}" on listener on port {listener.port})'
     if listener.protocol == "tcp":
         for direction, changes in (("request", service.request_headers), ("response", service.response_headers)):
-            if changes is not None:
+            if changes is not None and (changes.add or changes.set or changes.remove):
                 raise RpcError(f"{direction} headers only valid for http, http2 and grpc protocols {context}")
     if problem := header_changes_problem(service):
         raise RpcError(f"{problem} {context}")

@@ -393,31 +393,31 @@ def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
 class _Egress(NamedTuple):
     """The server name by which callers request a service behind a gateway, its subset, and its endpoints.
 
-    It has a `host` if the service has one, and a named `port` if callers may name one.
+    It has an `address` if it leads to one of a `Destination`, and a named `port` if callers may name one.
     """
 
     name: str
     subset: ServiceResolverSubset
     endpoints: tuple[Endpoint, ...] | None
-    host: str = ""
+    address: str = ""
     port: str = ""
 
 
 def _list_egresses(
     draft: Draft,
-    service: ServiceRef,
+    link: GatewayService,
     trust_domain: str,
     outside: DestinationConfig | None,
     resolver: ServiceResolverConfigEntry | None,
 ) -> Iterator[_Egress]:
     """Yield all egresses to a service behind a gateway."""
-    datacenter = draft.datacenter
+    service, datacenter = link.service, draft.datacenter
     if outside is not None:
         for address in outside.addresses or ():
-            host = "" if is_address(address) else address
             name = naming.destination_sni(service, address, datacenter, trust_domain)
-            yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), host)
-        return
+            yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), address)
+        if link.service_kind != "service":  # It has no instances besides.
+            return
     for subset, definition in _subsets(resolver):
         dependency = Endpoints(
             service.name,
@@ -472,12 +472,13 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     request_timeout = resolver.request_timeout if resolver is not None else 0
     connect_timeout = own_timeout or draft.settings.milliseconds("connect_timeout_ms") or 5.0
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
-    egresses = list(_list_egresses(draft, link.service, trust_domain, outside, resolver))
+    egresses = list(_list_egresses(draft, link, trust_domain, outside, resolver))
     is_exported = bool(authorization_rules.peers) and outside is None
     peered_name = _find_peered_name(draft, link.service, egresses) if is_exported else ""
     for egress in egresses:
         peers = tuple(peer for peer, _ in authorization_rules.peers) if egress.name == peered_name else ()
-        own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
+        host = "" if is_address(egress.address) else egress.address
+        own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
         if name in draft.clusters:  # The service `v1.web` must not replace the intentions for the subset `v1` of `web`.
             draft.add_problem(f"service {label}: {name} is left out, as another service or address has that name")
@@ -504,7 +505,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 to_cluster,
                 RequestMatch(path_prefix="/"),
                 # Callers of an address outside the mesh name it themselves.
-                host_rewrite=outside is None and not link.disable_auto_host_rewrite,
+                host_rewrite=not egress.address and not link.disable_auto_host_rewrite,
                 timeout=timeout_seconds(request_timeout)
                 if request_timeout
                 else settings.milliseconds("local_request_timeout_ms"),
@@ -528,4 +529,6 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
         )
         alpn_names = (port_protocol(egress.port),) if egress.port else ()
         server_names = egress.name, *(naming.peered_sni(link.service, peer, trust_domain) for peer in peers)
+        if egress.address:  # Sidecars of Consul send the name of their cluster.
+            server_names += (naming.destination_cluster(egress.name),)
         yield FilterChain(handler, stat_prefix, server_tls, server_names=server_names, protocols=alpn_names)

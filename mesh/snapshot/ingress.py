@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.hosts import ANY, without_port
+from mesh.hosts import ANY, covers, without_port
 from mesh.requests import VirtualHost
 from mesh.snapshot import parts
 from mesh.snapshot.dependencies import GatewayServices
@@ -91,24 +91,33 @@ def _http_chains(
 ) -> Iterator[parts.FilterChain]:
     """Yield a chain for each service with a certificate of its own, and one for all other services.
 
-    A chain leads only to its own services, so a service with a certificate is never reached without it.
+    A service with a certificate is never reached without it. Its chain also leads to those of the other services
+    whose callers arrive there, because its server names cover their hosts.
     """
-    stat_prefix, others = naming.ingress_stats(listener.port), []
+    stat_prefix = naming.ingress_stats(listener.port)
+    others = [item for item in routed if _own_certificate(item.service) is None]
     for item in routed:
-        own_sds = item.service.tls.sds if item.service.tls is not None else None
-        if own_sds is None or not own_sds.cert_resource:
-            others.append(item)
+        if (own_sds := _own_certificate(item.service)) is None:
             continue
         cluster = own_sds.cluster_name or _listener_sds(gateway_tls, listener).cluster_name
         alpn, versions = alpn_protocols(draft.protocol(listener.protocol)), _tls_versions(gateway_tls, listener)
         tls = parts.ServerTls(False, (), own_sds.cert_resource, cluster, alpn, versions)
-        proxy = _add_table(draft, naming.gateway_routes(listener.port, _label(item.link)), listener, [item])
-        hosts = _domains(item.link)
-        server_names = () if ANY in hosts else tuple(dict.fromkeys(map(without_port, hosts)))
-        yield parts.FilterChain(proxy, stat_prefix, tls, server_names=server_names)
+        names = tuple(dict.fromkeys(map(without_port, _domains(item.link))))
+        covered = [other for other in others if _has_covered_host(other.link, names)]
+        proxy = _add_table(draft, naming.gateway_routes(listener.port, _label(item.link)), listener, [item, *covered])
+        yield parts.FilterChain(proxy, stat_prefix, tls, server_names=() if ANY in names else names)
     if others:
         proxy = _add_table(draft, naming.gateway_routes(listener.port), listener, others)
         yield parts.FilterChain(proxy, stat_prefix, common_tls)
+
+
+def _own_certificate(service: IngressService) -> GatewayTLSSDSConfig | None:
+    sds = service.tls.sds if service.tls is not None else None
+    return sds if sds is not None and sds.cert_resource else None
+
+
+def _has_covered_host(link: GatewayService, server_names: Sequence[str]) -> bool:
+    return any(covers(name, without_port(host)) for host in _domains(link) for name in server_names)
 
 
 def _add_table(draft: Draft, name: str, listener: IngressListener, routed: Sequence[_Routed]) -> parts.HttpProxy:

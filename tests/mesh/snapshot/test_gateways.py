@@ -198,6 +198,8 @@ async def test_addresses_outside_the_mesh_are_reached_through_a_terminating_gate
         f"192-0-2-1.api.{TAIL}",
         f"b-example.old.{TAIL}",
     }
+    sent_by_consul = f"destination.a-example.api.{TAIL}"
+    assert any(sent_by_consul in chain.server_names for chain in listener(found, "default:").chains)
     await world.sidecar("web", "10.0.0.3")
     client = await world.sidecar("client", "10.0.0.2", Mode="transparent")
     found = await world.compose(client)
@@ -367,3 +369,12 @@ async def test_gateways_learn_client_addresses_from_their_entry_or_the_mesh() ->
     for kind in ("mesh-gateway", "terminating-gateway"):
         gateway = await world.register("n", "10.0.0.8", Service=kind, Kind=kind, Port=2, Proxy=proxy)
         assert await settings(gateway) == ("optional", None)
+
+
+async def test_a_terminating_gateway_serves_both_the_instances_and_the_destination_of_a_service(world: World) -> None:
+    await world.register("outside", "10.0.0.7", Service="db", Port=5432)
+    await world.write(Kind="service-defaults", Name="db", Destination={"Addresses": ["a.example"], "Port": 443})
+    await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "db"}])
+    found = await world.compose(await gateway(world, "terminating-gateway"))
+    assert cluster(found, f"a-example.db.{TAIL}").endpoints == (Endpoint("a.example", 443),)
+    assert found.endpoints[f"db.{TAIL}"] == (Endpoint("10.0.0.7", 5432),)

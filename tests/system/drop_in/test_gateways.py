@@ -157,6 +157,20 @@ def test_a_service_with_its_own_certificate_is_not_served_in_plain_text(ingress)
     assert outcome(port, "site.ingress.consul", "admin.example") == 404
 
 
+def test_the_wildcard_of_a_service_with_its_own_certificate_takes_no_listed_host(lictor_only, ingress):
+    wildcard = {"Name": "admin", "Hosts": ["*.example"], "TLS": {"SDS": SDS}}
+    port = ingress(wildcard, {"Name": "site", "Hosts": ["site.example"]}, TLS={"SDS": SDS})
+    until(lambda: outcome(port, "admin.example", "admin.example") == "admin")
+    until(lambda: outcome(port, "site.example", "site.example") == "site")
+
+
+def test_a_tcp_listener_may_have_empty_header_changes(server):
+    server.write_entry("service-defaults", "bytes", Protocol="tcp")
+    listener = {"Port": 1, "Protocol": "tcp", "Services": [{"Name": "bytes", "RequestHeaders": {}}]}
+    server.write_entry("ingress-gateway", "idle", Listeners=[listener])
+    assert server.get("config/ingress-gateway/idle")["Listeners"][0]["Services"][0]["Name"] == "bytes"
+
+
 def test_a_listener_whose_services_all_have_certificates_accepts_no_plain_text(ingress):
     port = ingress({"Name": "admin", "Hosts": ["admin.example"], "TLS": {"SDS": SDS}})
     until(lambda: outcome(port, "admin.example", "admin.example") == "admin")

@@ -1,5 +1,6 @@
 """Generates registrations and entries from so few names, hosts and ports that many of them collide."""
 
+import itertools
 import random
 
 from tests.mesh.envoy.apps import HOST
@@ -39,8 +40,9 @@ class Inputs:
 
     def instances(self):
         """Yield the services that the proxies call."""
+        numbers = itertools.count()  # IDs that differ only in case are the same.
         for name in self.some(NAMES, len(NAMES)):
-            for number in range(self.one((1, 1, 2, 3))):
+            for number in itertools.islice(numbers, self.one((1, 1, 2, 3))):
                 place = {"Address": self.one(ADDRESSES), "Port": self.one((1, 2)), "Meta": {"v": self.one(SUBSETS)}}
                 tagged = self.maybe(TaggedAddresses={"virtual": {"Address": self.one(ADDRESSES), "Port": 1}})
                 yield {"ID": f"{name}-{number}", "Service": name, **place, **self.maybe(Connect={"Native": True})}
