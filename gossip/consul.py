@@ -200,6 +200,6 @@ def check_admission(
     if tags.get("segment", "") != segment:
         return f"Member '{member.name}' part of wrong segment '{tags.get('segment', '')}' (expected '{segment}')"
     same_id = tags.get("id", "").lower() == own_id.lower() and bool(own_id)
-    if same_id and member.name != own_name and member.address != own_address:
+    if same_id and member.name.lower() != own_name.lower() and member.address != own_address:
         return f"Member '{member.name}' has conflicting node ID '{tags['id']}' with this agent's ID"
     return ""

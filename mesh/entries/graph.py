@@ -112,6 +112,18 @@ def check_change(lookup: Lookup, entries: Iterable[Any], key: EntryKey, entry: A
         after.check(check_export, service, datacenter)
     if affected is not None:
         _check_chains(after, others, affected, datacenter, has_all_changed=False)
+        for service in affected:  # A service has the protocol of the one that it redirects to.
+            if _has_valid_intentions(lookup, service):
+                after.check(check_protocol, service)
+
+
+def _has_valid_intentions(lookup: Lookup, service: ServiceRef) -> bool:
+    """Return whether a service's intentions fit its protocol; earlier releases stored some that do not."""
+    try:
+        check_protocol(lookup, service)
+    except RpcError:
+        return False
+    return True
 
 
 def _check_chains(

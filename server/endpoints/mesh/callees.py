@@ -336,7 +336,8 @@ class Callees:
             self.stand_ins |= self._append(*item)
             self.redirected |= bit
         self.routed |= bit * is_routed
-        if any(not item.kind for item in profiles) and (service.namespace or service.name != SERVERS_SERVICE):
+        has_instances = bool(sidecars) or any(not item.kind for item in profiles)
+        if has_instances and (service.namespace or service.name != SERVERS_SERVICE):
             self.plain |= bit
         keys = {key for item in sidecars for key, _ in item.meta}
         self.with_replaced_defaults |= bit * (DEFAULTS_KEY in keys)

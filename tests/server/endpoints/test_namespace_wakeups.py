@@ -278,8 +278,8 @@ async def test_a_transparent_proxy_follows_what_it_may_call_or_must_avoid_in_oth
 
     assert await after(register(server, "staging", sidecar("direct", "10.96.0.2"))) == ([], ["10.96.0.2"])
     assert await after(register(server, "staging", sidecar("transparent", "10.96.0.2"))) == ([], None)
-    assert await after(intend("staging", "*", "prod")) == (["db"], None)
-    assert (await after(register(server, "staging", NodeService(service="new"))))[0] == ["db", "new"]
+    assert await after(intend("staging", "*", "prod")) == (["db", "web"], None)
+    assert (await after(register(server, "staging", NodeService(service="new"))))[0] == ["db", "new", "web"]
     assert await after(intend("staging", "*", "other")) == ([], None)
     assert await after(intend("staging", "db", "*")) == (["db"], None)
-    assert await after(intend("*", "*", "prod")) == (["db", "new"], None)
+    assert await after(intend("*", "*", "prod")) == (["db", "new", "web"], None)

@@ -122,3 +122,13 @@ async def test_spellings_do_not_take_the_address_that_they_share() -> None:
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in (("old", 5000), ("Old", 5001))]
     (chain,) = await find_chains(world, "old", Upstreams=upstreams)
     assert not chain.proxy.clusters
+
+
+async def test_a_service_that_has_registered_only_its_sidecar_gets_a_chain() -> None:
+    world = await create_world()
+    proxy = {"DestinationServiceName": "only"}
+    await world.register("node", "10.0.0.3", Service="only-proxy", Kind="connect-proxy", Port=21000, Proxy=proxy)
+    await allow_only(world, "db")
+    assert not await find_chains(world, "only")
+    await allow_only(world, "only")
+    assert await find_chains(world, "only")

@@ -422,13 +422,17 @@ async def test_proxy_defaults_affect_chains_only_if_the_protocol_changes(
 
 
 async def test_an_invalid_intention_blocks_proxy_defaults_as_on_older_servers(
-    server: FakeServer,
+    server: FakeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await put(server, Kind="service-defaults", Name="new", Protocol="http")
     await put(server, Kind="service-resolver", Name="old", Redirect={"Service": "new"})
     permission = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
     await put(server, Kind="service-intentions", Name="old", Sources=[{"Name": "a", "Permissions": [permission]}])
-    await delete(server, "service-defaults", "new")
+    assert "incompatible with L7 intentions" in await refused(delete(server, "service-defaults", "new"))
+    with monkeypatch.context() as patch:  # Releases before 0.9 allowed it.
+        patch.setattr("mesh.entries.graph._has_valid_intentions", lambda lookup, service: False)
+        await delete(server, "service-defaults", "new")
+    await put(server, Kind="service-defaults", Name="new", MaxInboundConnections=9)
     for wanted in ({}, {"local_connect_timeout_ms": 9}):
         text = await refused(put(server, Kind="proxy-defaults", Name="global", Config=wanted))
         assert "incompatible with L7 intentions permissions" in text
