@@ -28,7 +28,7 @@ FEATURES: Final = {
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
     ),
     INHERIT_EXPOSED_PATHS: Feature(
-        "A proxy that exposes only its checks also exposes the paths of its defaults",
+        "A proxy that exposes only checks, or only paths, inherits the other from its defaults",
         "mesh",
         is_default=False,
         is_default_when_new=True,

@@ -84,9 +84,9 @@ def merge_access_logs(higher: AccessLogsConfig, lower: AccessLogsConfig) -> Any:
     return by_field(higher, replace(lower, json_format="", text_format="") if has_format else lower)
 
 
-def merge_checks(higher: ExposeConfig, lower: ExposeConfig) -> Any:
-    """Like `by_field`, but a layer that exposes checks has only its own paths."""
-    return higher if higher.checks else by_field(higher, lower)
+def first_exposing(higher: ExposeConfig, lower: ExposeConfig) -> Any:
+    """A layer that exposes checks or paths inherits neither."""
+    return higher if higher.checks or higher.paths else lower
 
 
 def merge_bind_address(higher: Any, lower: Any) -> Any:
@@ -117,7 +117,7 @@ PROXY_FIELDS = {
     "envoy_extensions": Row(_PROXY_LAYERS, concatenate),
     "access_logs": Row((PROXY, GLOBAL), merge_access_logs),
 }
-_FIELDS_WITH_OWN_PATHS = PROXY_FIELDS | {"expose": Row(_PROXY_LAYERS, merge_checks)}
+_FIELDS_WITH_OWN_PATHS = PROXY_FIELDS | {"expose": Row(_PROXY_LAYERS, first_exposing)}
 PROXY_CONFIG = {
     "protocol": Row((*_PROXY_LAYERS, DECLARED)),
     "max_inbound_connections": Row(_PROXY_LAYERS),
@@ -169,8 +169,8 @@ def merge_value(row: Row, values: Mapping[Layer, Any]) -> Any:
 def merge_fields(structs: Mapping[Layer, Struct], inherits_paths: bool) -> dict[str, Any]:
     """Return the `PROXY_FIELDS`, from structs that have them under these names.
 
-    Without `inherits_paths`, a layer that exposes checks gets no paths from below. Releases before 0.9 did that, and
-    exposed paths bypass intentions, so an upgrade must not add any.
+    Without `inherits_paths`, a layer that exposes anything gets no paths from below, not even those of checks.
+    Releases before 0.9 did that, and exposed paths bypass intentions, so an upgrade must not add any.
     """
     rows = PROXY_FIELDS if inherits_paths else _FIELDS_WITH_OWN_PATHS
     return {

@@ -40,9 +40,22 @@ def without_retired_roots(answers: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def without_links_to_native_services(answers: dict[str, Any]) -> dict[str, Any]:
+    """Releases before 0.9 wrongly let a terminating gateway's wildcard cover `web-tok`, which is native."""
+    corrected = dict(answers)
+    for question, rows in answers.items():
+        if question.endswith("catalog/gateway-services/out"):
+            corrected[question] = [row for row in rows if row["Service"]["Name"] != "web-tok"]
+        elif question.endswith("health/connect/web-tok"):
+            corrected[question] = [row for row in rows if row["Service"].get("Kind") != "terminating-gateway"]
+        elif question.endswith("catalog/connect/web-tok"):
+            corrected[question] = [row for row in rows if row.get("ServiceKind") != "terminating-gateway"]
+    return corrected
+
+
 def compare(agents: dict[str, Agent], before: dict[str, Any]) -> None:
     """Repeat all queries until they match: agents sync with the catalog after they start."""
-    before = without_retired_roots(before)
+    before = without_links_to_native_services(without_retired_roots(before))
     lost: dict[str, list[str]] = {}
 
     def is_whole() -> bool:
