@@ -5,6 +5,7 @@ Servers merge the entries, and an agent merges its registrations with their repl
 """
 
 import enum
+import functools
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -161,8 +162,7 @@ def merge_value(row: Row, values: Mapping[Layer, Any]) -> Any:
     merged = values.get(CENTRAL)
     for layer in reversed(row.layers):
         if (value := values.get(layer)) is not None:
-            rule = row.rule if layer in (UPSTREAM, PROXY) else row.among_entries or row.rule
-            merged = value if merged is None else rule(value, merged)
+            merged = value if merged is None else _rule_at(row, layer)(value, merged)
     return merged
 
 
@@ -172,11 +172,28 @@ def merge_fields(structs: Mapping[Layer, Struct], inherits_paths: bool) -> dict[
     Without `inherits_paths`, a layer that exposes anything gets no paths from below, not even those of checks.
     Releases before 0.9 did that, and exposed paths bypass intentions, so an upgrade must not add any.
     """
+    fields = {}
+    for name, steps in _plan_fields(tuple(structs), inherits_paths):
+        merged = None
+        for layer, rule in steps:
+            if (value := getattr(structs[layer], name, None)) is not None:
+                merged = value if merged is None else rule(value, merged)
+        fields[name] = merged
+    return fields
+
+
+@functools.cache
+def _plan_fields(layers: tuple[Layer, ...], inherits_paths: bool) -> list[tuple[str, list[tuple[Layer, Rule]]]]:
+    """Return for each field those of some layers that have it, the lowest first, each with its rule."""
     rows = PROXY_FIELDS if inherits_paths else _FIELDS_WITH_OWN_PATHS
-    return {
-        name: merge_value(row, {layer: getattr(struct, name, None) for layer, struct in structs.items()})
+    return [
+        (name, [(layer, _rule_at(row, layer)) for layer in (CENTRAL, *reversed(row.layers)) if layer in layers])
         for name, row in rows.items()
-    }
+    ]
+
+
+def _rule_at(row: Row, layer: Layer) -> Rule:
+    return row.rule if layer in (UPSTREAM, PROXY) else row.among_entries or row.rule
 
 
 def merge_config(rows: Mapping[str, Row], configs: Mapping[Layer, Mapping[str, Any] | None]) -> dict[str, Any]:

@@ -157,11 +157,28 @@ def readable_lookup(lookup: Lookup, authz: Authorizer, own: Stored) -> Lookup:
 
 def with_central_defaults(store: Store, authz: Authorizer, service: NodeService, watch: Watch | None) -> NodeService:
     """Return a proxy or gateway with the central defaults applied; any other service unchanged."""
-    if service.kind not in PROXY_KINDS:
-        return service
-    lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
-    defaults = _resolve_defaults(store, lookup, service, is_enabled(store, INHERIT_EXPOSED_PATHS, watch))
-    return with_defaults(service, defaults, store.namespaces.enabled)
+    return services_with_central_defaults(store, authz, [service], watch)[0]
+
+
+def services_with_central_defaults(
+    store: Store, authz: Authorizer, services: list[NodeService], watch: Watch | None
+) -> list[NodeService]:
+    """Apply `with_central_defaults` to each service. Proxies that have the same defaults share one resolution."""
+    if not any(service.kind in PROXY_KINDS for service in services):
+        return services
+    has_namespaces, inherits_paths = store.namespaces.enabled, is_enabled(store, INHERIT_EXPOSED_PATHS, watch)
+    resolved: dict[tuple[object, ...], ServiceConfigResponse] = {}
+    merged = []
+    for service in services:
+        if service.kind not in PROXY_KINDS:
+            merged.append(service)
+            continue
+        key = (defaults_name(service), service.namespace, service.proxy.mode, *upstreams_of(service, has_namespaces))
+        if key not in resolved:
+            lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
+            resolved[key] = _resolve_defaults(store, lookup, service, inherits_paths)
+        merged.append(with_defaults(service, resolved[key], has_namespaces))
+    return merged
 
 
 def _resolve_defaults(
@@ -187,7 +204,8 @@ def rows_with_central_defaults(
     store: Store, authz: Authorizer, rows: list[Instance], watch: Watch | None
 ) -> list[Instance]:
     """Return instances with the central defaults applied."""
-    return [Instance(row.node, with_central_defaults(store, authz, row.service, watch)) for row in rows]
+    services = services_with_central_defaults(store, authz, [row.service for row in rows], watch)
+    return [Instance(row.node, service) for row, service in zip(rows, services, strict=True)]
 
 
 T = TypeVar("T")

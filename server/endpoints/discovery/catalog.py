@@ -60,7 +60,7 @@ from server.query.selection import (
     node_name,
     open_catalog,
     rows_with_central_defaults,
-    with_central_defaults,
+    services_with_central_defaults,
 )
 from server.query.writes import propose
 from server.state.catalog_tables import Instance, tags_by_name
@@ -292,11 +292,7 @@ def _select_node_services(
     hidden_node = not authz.node_read(node.node if node is not None else args.node)
 
     def add_defaults(selected: list[NodeService]) -> list[NodeService]:
-        return (
-            [with_central_defaults(store, authz, row, watch) for row in selected]
-            if args.merge_central_config
-            else selected
-        )
+        return services_with_central_defaults(store, authz, selected, watch) if args.merge_central_config else selected
 
     return Selection(
         authz,
