@@ -7,6 +7,7 @@ import msgspec
 
 from mesh import naming
 from mesh.exports import EXPORTS, uses_mesh_gateways, without_namespaces
+from mesh.load_balancers import HASHING
 from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.naming import (
     LOCAL_GATEWAY_STATS,
@@ -295,7 +296,7 @@ def _local_cluster(
 ) -> Cluster:
     own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
     balancer = resolver.load_balancer if resolver is not None else None
-    is_hashing = balancer is not None and balancer.policy in ("ring_hash", "maglev")  # That needs to read requests.
+    is_hashing = balancer is not None and balancer.policy in HASHING  # That needs to read requests.
     return Cluster(
         name,
         service.name,
