@@ -196,7 +196,7 @@ def test_pathological_patterns_and_templates_finish_quickly(agent: Agent) -> Non
     created = agent.json("POST", "/v1/query", body)
     assert ask(agent, "GET", f"/v1/query/bomb{'a' * 4000}/explain") == (
         500,
-        b"failed rendering template: Service.Service would be longer than 65536 characters",
+        b"failed rendering template: Service.Service: 1:204: the result would be longer than 65536 characters",
     )
     agent.request("DELETE", f"/v1/query/{created['ID']}")
     well(agent)
