@@ -5,30 +5,23 @@ criteria (tags, node metadata …), filter expression, distance. If any criterio
 then the reply's length, order, timing or `X-Consul-Results-Filtered-By-ACLs` would reveal the contents of hidden rows.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from mesh.lookup import Lookup, WithoutNamespaces
-from mesh.services.central_defaults import defaults_name, resolve_defaults, upstreams_of, with_defaults
 from model.budget import charge
 from model.catalog_rows import matches_meta
 from model.codec.wire import Wire
 from model.errors import RpcError
-from model.feature_gates import INHERIT_EXPOSED_PATHS
 from model.filter import BAD_FILTER, FilterError, compile_filter
-from model.kinds import PROXY_KINDS, SHARED_KINDS
-from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.base import Meta
-from model.structs.catalog import HealthCheck, NodeService
+from model.structs.catalog import HealthCheck
 from model.structs.catalog_rpc import QuerySource
-from model.structs.config_rpc import ServiceConfigResponse
 from model.structs.coordinate import estimate_round_trip
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.imported_rows import rights_for_peer
 from server.state.catalog_tables import CatalogTables, Instance
-from server.state.feature_gates import gates_index, is_enabled
 from server.state.store import Store
 
 W = TypeVar("W", bound=Wire)
@@ -141,71 +134,6 @@ def node_matches_meta(catalog: CatalogTables, name: str, meta: Mapping[str, str]
         return True
     node = catalog.node(name)
     return node is not None and matches_meta(node.meta, meta)
-
-
-def readable_lookup(lookup: Lookup, authz: Authorizer, own: Stored) -> Lookup:
-    """Return a lookup that finds the entries of services outside the namespace `own` only if they may be read."""
-
-    def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        is_readable = (
-            namespace == own or kind in SHARED_KINDS or authz.within(namespace).allowed("service", "read", name)
-        )
-        return lookup(kind, name, namespace) if is_readable else None
-
-    return lookup if authz.allows_all or isinstance(lookup, WithoutNamespaces) else find
-
-
-def with_central_defaults(store: Store, authz: Authorizer, service: NodeService, watch: Watch | None) -> NodeService:
-    """Return a proxy or gateway with the central defaults applied; any other service unchanged."""
-    return services_with_central_defaults(store, authz, [service], watch)[0]
-
-
-def services_with_central_defaults(
-    store: Store, authz: Authorizer, services: list[NodeService], watch: Watch | None
-) -> list[NodeService]:
-    """Apply `with_central_defaults` to each service. Proxies that have the same defaults share one resolution."""
-    if not any(service.kind in PROXY_KINDS for service in services):
-        return services
-    has_namespaces, inherits_paths = store.namespaces.enabled, is_enabled(store, INHERIT_EXPOSED_PATHS, watch)
-    resolved: dict[tuple[object, ...], ServiceConfigResponse] = {}
-    merged = []
-    for service in services:
-        if service.kind not in PROXY_KINDS:
-            merged.append(service)
-            continue
-        key = (defaults_name(service), service.namespace, service.proxy.mode, *upstreams_of(service, has_namespaces))
-        if key not in resolved:
-            lookup = readable_lookup(store.config_entries.lookup(watch), authz, service.namespace)
-            resolved[key] = _resolve_defaults(store, lookup, service, inherits_paths)
-        merged.append(with_defaults(service, resolved[key], has_namespaces))
-    return merged
-
-
-def _resolve_defaults(
-    store: Store, lookup: Lookup, service: NodeService, inherits_paths: bool = False
-) -> ServiceConfigResponse:
-    name, upstreams = defaults_name(service), upstreams_of(service, store.namespaces.enabled)
-    return resolve_defaults(lookup, name, upstreams, service.proxy.mode, service.namespace, inherits_paths)
-
-
-def central_defaults_index(store: Store, namespace: Stored, services: Iterable[NodeService]) -> int:
-    """Return the index of the defaults of some instances of a namespace, whose upstreams may be in others."""
-    visited = {namespace}
-    if store.namespaces.enabled:
-        lookup = store.config_entries.lookup(None, visited)
-        proxies = [service for service in services if service.kind in PROXY_KINDS]
-        charge(2 * len(proxies))
-        for service in {(defaults_name(item), item.proxy.mode, *upstreams_of(item)): item for item in proxies}.values():
-            _resolve_defaults(store, lookup, service)
-    return max(store.config_entries.index_in(*visited), gates_index(store))
-
-
-def rows_with_central_defaults(
-    store: Store, authz: Authorizer, rows: list[Instance], watch: Watch | None
-) -> list[Instance]:
-    """Return instances with the central defaults applied."""
-    services = services_with_central_defaults(store, authz, [row.service for row in rows], watch)
-    return [Instance(row.node, service) for row, service in zip(rows, services, strict=True)]
 
 
 T = TypeVar("T")

@@ -49,18 +49,20 @@ from server.endpoints.mesh.gateways import connect_instances, services_behind
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.imported_rows import rights_for_imports
+from server.query.merged_proxies import (
+    central_defaults_index,
+    rows_with_central_defaults,
+    services_with_central_defaults,
+)
 from server.query.reads import Refusal
 from server.query.registry import local, read, write
 from server.query.selection import (
     Selection,
-    central_defaults_index,
     instance_read_check,
     may_hide_services,
     node_matches_meta,
     node_name,
     open_catalog,
-    rows_with_central_defaults,
-    services_with_central_defaults,
 )
 from server.query.writes import propose
 from server.state.catalog_tables import Instance, tags_by_name

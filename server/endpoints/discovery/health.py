@@ -23,17 +23,16 @@ from server.endpoints.discovery.sameness import default_group_index, find_in_gro
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
 from server.query.authorizer import Authorizer
 from server.query.context import Context
+from server.query.merged_proxies import central_defaults_index, rows_with_central_defaults
 from server.query.reads import Refusal
 from server.query.registry import read
 from server.query.selection import (
     Selection,
     can_read_check,
-    central_defaults_index,
     instance_read_check,
     may_hide_services,
     node_matches_meta,
     open_catalog,
-    rows_with_central_defaults,
 )
 from server.state.catalog_tables import CatalogTables, Instance
 

@@ -20,7 +20,7 @@ from rpc.grpc.unary import EMPTY, Empty, unary
 from server.endpoints.grpc.public import read_settled, require_current, require_token, stream
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
-from server.query.selection import with_central_defaults
+from server.query.merged_proxies import with_central_defaults
 from server.state.store import Store
 
 DATAPLANE = "/hashicorp.consul.dataplane.DataplaneService/"

@@ -66,8 +66,9 @@ from server.endpoints.mesh.spiffe import check_trust_domain
 from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, is_foreign, scope
 from server.query.context import Context
+from server.query.merged_proxies import readable_lookup
 from server.query.registry import read, write
-from server.query.selection import Selection, readable_lookup
+from server.query.selection import Selection
 from server.query.writes import confirm_leadership
 from server.state.config_entries import EVERY_DESTINATION, entry_key, entry_name, with_hash
 from server.state.feature_gates import gates_index, is_enabled

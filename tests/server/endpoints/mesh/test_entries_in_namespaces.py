@@ -7,12 +7,14 @@ import pytest
 
 from model.commands import CommandType
 from model.errors import InvalidNamespace, NamespaceNotFound, NamespacesDisabled, PermissionDenied, RpcError
+from model.names import EntryKey
 from model.parsers.config_entry_input import parse_entry
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceID, ServiceRef, Upstream
 from server.endpoints.mesh.gateways import api_gateway_instances
 from server.leader.gateway_controller import GatewayController
-from server.query.selection import central_defaults_index, with_central_defaults
+from server.query.merged_proxies import central_defaults_index, with_central_defaults
 from server.state.stash import archive_records
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer
@@ -295,3 +297,23 @@ async def test_the_proxies_of_any_namespace_may_read_the_providers_of_tokens(ser
     await server.call("ConfigEntry.Get", kind="jwt-provider", name="p", token=await secret(server, SHOP))
     with pytest.raises(PermissionDenied):
         await server.call("ConfigEntry.Get", kind="jwt-provider", name="p", token=await secret(server, LAB_READ))
+
+
+async def test_a_cached_merge_follows_entries_and_rights_and_fills_the_watch(server: AclServer) -> None:
+    upstream = Upstream(destination_name="db", destination_namespace="lab")
+    proxy = ConnectProxyConfig(destination_service_name="web", upstreams=[upstream])
+    service = NodeService(kind="connect-proxy", service="web-proxy", proxy=proxy, namespace="shop")
+    reader, stranger = [server.acl.authorizer(await secret(server, SHOP, rules)) for rules in (LAB_READ, "")]
+
+    def merge(authz: Any, watch: Watch | None = None) -> Any:
+        return with_central_defaults(server.store, authz, service, watch)
+
+    for protocol in ("grpc", "http"):
+        merge(reader)
+        cached = merge(reader)
+        watch = Watch()
+        assert merge(reader, watch) is cached
+        assert topics.entry(EntryKey("service-defaults", "db", "lab")) in watch.topics
+        await write(server, "service-defaults", "lab/db", Protocol=protocol)
+        assert merge(reader).proxy.upstreams[0].config == {"protocol": protocol}
+    assert merge(stranger).proxy.upstreams[0].config is None
