@@ -250,6 +250,10 @@ ANY_SEGMENT = "[^/]+"
 CALLER_PATTERN = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/svc/([^/;,]+).*"
 """Finds a service's SPIFFE ID in the header `x-forwarded-client-cert`; its groups are `CALLER_PARTS`."""
 CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
+RELAYED_CALLER_HEADER = "lictor-relayed-caller"
+"""Names the peer's service for which a mesh gateway makes a request."""
+RELAYED_CALLER = 'Hash=%DOWNSTREAM_PEER_FINGERPRINT_256%;Cert="%DOWNSTREAM_PEER_CERT%";URI=%DOWNSTREAM_PEER_URI_SAN%'
+"""Its value, in the form of `x-forwarded-client-cert`. No text that a peer's CA can choose precedes the names."""
 NAMESPACE_PATTERN = f"(?:{DEFAULT_NAMESPACE}|[^.]+)"
 """A regular expression for the namespace in the name of a cluster; matching a fixed word is cheap."""
 LABEL_PREFIX_PATTERN = f"{DEFAULT_PARTITION}/{{}}/"
@@ -301,6 +305,16 @@ def namesake_pattern(service: str) -> str:
 def trust_domain_prefix(trust_domain: str) -> str:
     """Return what all identities of a trust domain begin with."""
     return f"spiffe://{trust_domain}/"
+
+
+def gateway_prefix(trust_domain: str) -> str:
+    """Return what the identities of a trust domain's mesh gateways begin with."""
+    return GatewayIdentity(trust_domain, "").uri
+
+
+def relayed_caller_pattern(identities: str) -> str:
+    """Return a regular expression for `RELAYED_CALLER`, given one for the name by which the caller was verified."""
+    return f"[^;]*;[^;]*;URI=(?:{identities})(?:,spiffe://.*)?"
 
 
 def trust_domain_pattern(trust_domain: str) -> str:
@@ -463,6 +477,14 @@ def split_cluster_name(cluster: str, service: ServiceRef) -> tuple[str, str, str
 def failover_cluster(cluster: str) -> str:
     """Return the name that a cluster has as one of several failover targets."""
     return cluster_variant(cluster, "failover-target")
+
+
+def relay_cluster(cluster: str) -> str:
+    """Return the cluster that a mesh gateway calls with its own identity.
+
+    Envoy has server names in lower case, so the capital keeps connections that are passed on unread from choosing it.
+    """
+    return cluster_variant(cluster, "Relay")
 
 
 def outside_cluster(cluster: str) -> str:
@@ -657,6 +679,10 @@ def service_in_stats(prefix: str) -> str:
 
 def ingress_stats(port: int, is_udp: bool = False) -> str:
     return f"ingress_upstream_udp_{port}" if is_udp else f"ingress_upstream_{port}"
+
+
+def relay_stats(service: ServiceRef) -> str:
+    return f"mesh_gateway_local_peering.{qualified_name(service)}"
 
 
 def remote_gateway_stats(datacenter: str) -> str:

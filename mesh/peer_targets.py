@@ -1,20 +1,22 @@
 """Which instances get a peer's calls to an exported service. Pure.
 
-Mesh gateways pass those calls on unread, so resolvers and splitters apply to each connection, and routers not at all.
+Mesh gateways pass those calls on unread, so resolvers and splitters apply to each connection. Only where that cannot
+work do they *relay* a service: they read its requests, and route each by the whole chain (`mesh.snapshot.relay`).
 The gateway, the servers that describe the service to the peer, and the sidecar that trusts the peer must agree.
 """
 
 from typing import Any, NamedTuple
 
 from mesh import naming
-from mesh.chains import compile_chain
+from mesh.chains import L7_PROTOCOLS, compile_chain
 from mesh.exports import NEVER_EXPORTED, consuming_peers
 from mesh.lookup import Lookup, WithoutNamespaces
 from model.errors import RpcError
 from model.kinds import EntryKind
-from model.namespaces import Stored
+from model.namespaces import Stored, stored
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExportedServicesConfigEntry, ProxyConfigEntry
+from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
 from model.structs.routing import ServiceResolverSubset
 
 _ALL_HTTP = ProxyConfigEntry(name="global", config={"protocol": "http"})
@@ -39,13 +41,16 @@ class PeerTarget(NamedTuple):
         return [subset for share in self.shares for subset in share.subsets]
 
 
-def find_peer_target(exported: ServiceRef, lookup: Lookup, datacenter: str) -> PeerTarget:
+def find_peer_target(exported: ServiceRef, lookup: Lookup, datacenter: str, may_divert: bool = True) -> PeerTarget:
     """Return where the splitter, redirects, the default subset and the failover between subsets lead.
 
     A peer's calls never leave this datacenter: if the resolver only leads elsewhere, the service itself gets them.
     They all go to one service, so of a splitter with several, only the shares of the exported one count.
+    Without `may_divert`, which is the feature gate for full exports, that service is always the exported one.
     """
     resolved = find_resolved_target(exported, lookup, datacenter)
+    if resolved.service != exported and not may_divert:
+        resolved = PeerTarget(exported)
     if lookup(EntryKind.SERVICE_SPLITTER, exported.name, exported.namespace) is None:
         return resolved
     try:
@@ -54,7 +59,7 @@ def find_peer_target(exported: ServiceRef, lookup: Lookup, datacenter: str) -> P
         return PeerTarget(exported, ())
     # Shares that leave the datacenter must not hand the calls to a service that only has a part of them.
     with_all_calls = (name for name, own in shares.items() if round(sum(share.weight for share in own)) >= 100)
-    service = next(with_all_calls, resolved.service) if len(shares) == 1 else resolved.service
+    service = next(with_all_calls, resolved.service) if len(shares) == 1 and may_divert else resolved.service
     return PeerTarget(service, tuple(shares[service])) if service in shares else resolved
 
 
@@ -110,6 +115,40 @@ def calling_peers(entry: ExportedServicesConfigEntry | None, exported: ServiceRe
     return peers
 
 
+def has_routing(service: ServiceRef, lookup: Lookup) -> bool:
+    """Return whether a service has a router or a splitter, without which it is never relayed."""
+    kinds = EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER
+    return any(lookup(kind, service.name, service.namespace) is not None for kind in kinds)
+
+
+def is_relayed(chain: CompiledDiscoveryChain) -> bool:
+    """Return whether a chain has routes, or splits that change headers or lead to several services."""
+    if chain.protocol not in L7_PROTOCOLS:
+        return False
+    nodes, targets = chain.nodes or {}, chain.targets or {}
+    splits = nodes[chain.start_node].splits or ()
+    resolvers = filter(None, (nodes[split.next_node].resolver for split in splits))
+    services = {targets[resolver.target].service_ref for resolver in resolvers}
+    definitions = filter(None, (split.definition for split in splits))
+    changes_headers = any(item.request_headers or item.response_headers for item in definitions)
+    return chain.has_router or len(services) > 1 or changes_headers
+
+
+def find_relay_targets(
+    chain: CompiledDiscoveryChain, exports: ExportedServicesConfigEntry | None
+) -> list[DiscoveryTarget]:
+    """Return the targets of a relayed chain that get requests: those of this datacenter that all its peers may call."""
+    exported = ServiceRef(chain.service_name, stored(chain.namespace))
+    peers = consuming_peers(exports, exported)
+    return [
+        target
+        for target in (chain.targets or {}).values()
+        if not target.peer
+        and target.datacenter == chain.datacenter
+        and calling_peers(exports, exported, PeerTarget(target.service_ref)) == peers
+    ]
+
+
 def find_server_name(
     exported: ServiceRef, target: PeerTarget, lookup: Lookup, datacenter: str, peer: str, trust_domain: str
 ) -> str:
@@ -119,6 +158,8 @@ def find_server_name(
     the gateway to other instances, the exported name precedes it.
     """
     name = naming.peered_sni(target.service, peer, trust_domain)
-    if target.service == exported or find_peer_target(target.service, lookup, datacenter) == target:
+    if target.service == exported:
+        return name
+    if not has_routing(target.service, lookup) and find_peer_target(target.service, lookup, datacenter) == target:
         return name
     return f"{naming.qualified_name(exported)}.{name}"

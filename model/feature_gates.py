@@ -16,6 +16,7 @@ class Feature(NamedTuple):
     """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""
 
 
+FULL_EXPORTS: Final = "peering-full-exports"
 IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
 INHERIT_EXPOSED_PATHS: Final = "inherit-exposed-paths"
 LOCALIZED_DNS: Final = "localized-dns"
@@ -44,6 +45,12 @@ FEATURES: Final = {
         "namespaces",
         can_be_disabled=False,
         is_default=False,
+    ),
+    FULL_EXPORTS: Feature(
+        "Peers see the details of nodes, and their calls follow routers, redirects and terminating gateways",
+        "peering",
+        is_default=False,
+        is_default_when_new=True,
     ),
     IMPORTS_FOR_WRITERS: Feature(
         "A token that may write a service reads all imported services and nodes",

@@ -117,6 +117,8 @@ class Fsm:
         """When a snapshot replaced the store, by its clock."""
         self.entries_since = 0
         """The log index of the last command about configuration entries, whether it succeeded or not."""
+        self.last_type_byte = 0
+        """That of the last command that this process has applied, other than for coordinates."""
         self.failed_commands = FailedCommands()
         self.history: ChangeHistory | None = None
         self._prepared_command: tuple[bytes, Any] | None = None
@@ -190,6 +192,7 @@ class Fsm:
         kind, index = command[0], log_index + self.index_offset
         entry = self._commands.get(kind)
         if entry is not None:
+            self.last_type_byte = kind
             request = (self._prepared_command and self._pop_prepared(command)) or _decode_request(entry, command)
             if kind & ~IGNORE_IF_UNKNOWN in _ENTRY_COMMANDS:
                 self._require_current_entries(log_index, request.judged_at)

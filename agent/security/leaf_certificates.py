@@ -15,7 +15,7 @@ import msgspec
 
 from agent.security.server_clock import BACKDATING, POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.naming import ServiceIdentity, token_account_uri
+from mesh.naming import GatewayIdentity, Identity, ServiceIdentity, token_account_uri
 from model.codec.wire import Wire
 from model.errors import AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
@@ -51,6 +51,8 @@ class _Key(NamedTuple):
     namespace: Stored
     dns_names: tuple[str, ...] = ()
     account: str = ""
+    gateway_token: str | None = None
+    """For the identity of mesh gateways: the token that it was issued to, as no other may get it from the cache."""
 
 
 class Signer(NamedTuple):
@@ -134,8 +136,10 @@ class LeafCertificates:
         Raises RpcError if there is no valid one. The servers check the permissions of `token` only when a new
         certificate is issued. `account` is the token's: only tokens of the same account share a certificate.
         """
+        return await self._get(_Key(service, namespace, tuple(dns_names), account), token)
+
+    async def _get(self, key: _Key, token: str) -> IssuedCert:
         roots = await self.roots()
-        key = _Key(service, namespace, tuple(dns_names), account)
         lock = self._locks.setdefault(key, asyncio.Lock())
         if key in self._retry_times and lock.locked() and (current := self._find_valid(key, roots)) is not None:
             return current  # Another task is retrying, which may take long if Vault does not respond.
@@ -187,14 +191,17 @@ class LeafCertificates:
         account: str = "",
     ) -> IssuedCert:
         """Return a certificate with a new `modify_index`, or the current one after the timeout. Raises RpcError."""
+        return await self._wait_for_change(_Key(service, namespace, tuple(dns_names), account), token, index, seconds)
+
+    async def _wait_for_change(self, key: _Key, token: str, index: int, seconds: float) -> IssuedCert:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:
-            certificate = await self.get(service, token, dns_names, namespace, account)
+            certificate = await self._get(key, token)
             remaining = deadline - loop.time()
             if certificate.modify_index != index or remaining <= 0:
                 return certificate
-            is_retrying = _Key(service, namespace, tuple(dns_names), account) in self._retry_times
+            is_retrying = key in self._retry_times
             pause = RETRY_INTERVAL if is_retrying else self._clock.seconds_until_renewal(certificate) + 0.05
             await self._roots.wait(self._roots.version, min(remaining, pause, POLL_INTERVAL))
 
@@ -206,12 +213,12 @@ class LeafCertificates:
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
         account = await self._find_account(args.token)
-        service, namespace, names = args.service, stored(args.namespace), tuple(args.dns_names or ())
-        if _Key(service, namespace, names, account) not in self._certificates:
-            await self._get_in_turn(partial(self.get, service, args.token, names, namespace, account))
-        certificate = await self.wait_for_change(
-            service, args.min_query_index, wait, args.token, names, namespace, account
-        )
+        key = _Key(args.service, stored(args.namespace), tuple(args.dns_names or ()), account)
+        if args.is_gateway:
+            key = key._replace(gateway_token=args.token)
+        if key not in self._certificates:
+            await self._get_in_turn(partial(self._get, key, args.token))
+        certificate = await self._wait_for_change(key, args.token, args.min_query_index, wait)
         return LeafResponse(index=certificate.modify_index, certificate=certificate)
 
     async def _get_in_turn(self, get: Callable[[], Awaitable[IssuedCert]]) -> None:
@@ -226,7 +233,9 @@ class LeafCertificates:
     async def _issue(self, key: _Key, roots: IndexedCARoots, token: str) -> IssuedCert:
         if not roots.trust_domain:
             raise RpcError("cluster has no CA bootstrapped yet")
-        identity = ServiceIdentity(roots.trust_domain, spelled(key.namespace), self._datacenter, key.service)
+        identity: Identity = ServiceIdentity(roots.trust_domain, spelled(key.namespace), self._datacenter, key.service)
+        if key.gateway_token is not None:
+            identity = GatewayIdentity(roots.trust_domain, self._datacenter)
         # When the root changes, all proxies request a new one.
         private, request = await asyncio.to_thread(_make_request, identity, key.dns_names)
         args = CASignRequest(csr=request, datacenter=self._datacenter, token=token)
@@ -273,7 +282,7 @@ class LeafCertificates:
         return self._certificates.get(_Key(service, namespace, (), account), (None, ""))[0]
 
 
-def _make_request(identity: ServiceIdentity, dns_names: tuple[str, ...]) -> tuple[certificates.PrivateKey, str]:
+def _make_request(identity: Identity, dns_names: tuple[str, ...]) -> tuple[certificates.PrivateKey, str]:
     """Return a new key and the request for its certificate, which together take a third of a millisecond."""
     private = certificates.generate_key()
     return private, certificates.create_request(private, identity, dns_names)

@@ -98,7 +98,8 @@ def client_socket(tls: ClientTls) -> dict[str, Any]:
     common: dict[str, Any] = {"tls_params": _tls_parameters(tls.versions), "alpn_protocols": tls.alpn}
     if tls.mesh:
         names = [{"san_type": "URI", "matcher": {"exact": identity}} for identity in tls.identities]
-        common["tls_certificate_sds_secret_configs"] = [_secret_config(LEAF)]
+        certificate = certificate_name(tls.certificate) if tls.certificate else LEAF
+        common["tls_certificate_sds_secret_configs"] = [_secret_config(certificate)]
         common["combined_validation_context"] = {
             "default_validation_context": {"match_typed_subject_alt_names": names},
             "validation_context_sds_secret_config": _secret_config(roots_name((tls.peer,) if tls.peer else ())),

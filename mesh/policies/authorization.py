@@ -121,6 +121,8 @@ class Authorization(Part, frozen=True):
     """What the `rules` would be if the intentions in audit mode were enforced; None without such intentions."""
     federated: tuple[str, ...] = ()
     """Further trust domains whose callers may connect; see `mesh.policies.federation`."""
+    relayed: tuple[tuple[str, str], ...] = ()
+    """The peers (name, domain) for whose services a mesh gateway may make requests; see `mesh.snapshot.relay`."""
 
     def enforce_audited(self) -> "Authorization":
         """Return the authorization as it would be if the intentions in audit mode were enforced."""

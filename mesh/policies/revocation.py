@@ -60,7 +60,7 @@ def may_revoke(earlier: Authorization, was_http: bool, later: Authorization, is_
 
 def _list_callers(earlier: Authorization, later: Authorization) -> Iterator[tuple[str, ServiceRef]]:
     """Yield each kind of caller that could connect before, by peer; a wildcard is for those that no intention names."""
-    peers = {"", *dict(earlier.remotes)}
+    peers = {"", *dict(earlier.remotes), *dict(earlier.relayed)}
     callers = {(peer, side) for peer in peers for side in (ServiceRef(WILDCARD), EVERY_SERVICE)}
     callers.update((rule.source_peer, source_side(rule)) for rule in (*earlier.rules, *later.rules))
     for peer, caller in callers:
@@ -75,7 +75,7 @@ class _Rules:
         self._authorization = authorization
         self._is_http = is_http
         self._prover = prover
-        self._peers = dict(authorization.remotes)
+        self._peers = dict((*authorization.remotes, *authorization.relayed))
         self._issuers = {item.name: describe_issuer(item) for item in authorization.providers if item.definition}
         self._intentions = IntentionIndex(authorization.rules, authorization.has_namespaces)
         self._formulas: dict[object, Formula] = {}

@@ -20,7 +20,7 @@ from model.structs.catalog import ServiceRef
 DENY_ALL: dict[str, Any] = denying_rules([("closed", True)])
 _KNOWN_MATCHERS = ("authenticated", "url_path", "direct_remote_ip", "remote_ip", "destination_ip")
 _KNOWN_PSEUDO_HEADERS = (":authority", ":method", ":path")
-_IDENTITY_HEADERS = ("x-forwarded-client-cert", "l5d-client-id")
+_IDENTITY_HEADERS = ("x-forwarded-client-cert", "l5d-client-id", naming.RELAYED_CALLER_HEADER)
 """A sidecar replaces these, so programs believe them. gRPC cannot, so it refuses the calls that have them."""
 
 
@@ -34,7 +34,7 @@ def grpc_access_rules(authorizations: Sequence[Authorization]) -> dict[str, Any]
         (name, Term({"header": {"name": name, "present_match": True}})) for name in _IDENTITY_HEADERS
     ]
     for authorization in dict.fromkeys(authorizations):
-        denials += _list_denials(replace(authorization, peers=(), federated=()))
+        denials += _list_denials(replace(authorization, peers=(), relayed=(), federated=()))
     try:
         return denying_rules((f"{number} {reason}", formula) for number, (reason, formula) in enumerate(denials))
     except ValueError as error:

@@ -38,7 +38,8 @@ def compose_authorization(
     rules, has_namespaces, entries, audit_rules = draft.rules(workload or Workload(service, namespace))
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
-    peers = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
+    bundles = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
+    peers = [bundle for bundle in bundles if bundle.roots]
     draft.peers.update((peer.peer, peer) for peer in peers)
     authorization = Authorization(
         service,
@@ -51,6 +52,7 @@ def compose_authorization(
         namespace=namespace,
         has_namespaces=has_namespaces,
         audit_rules=audit_rules,
+        relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in bundles if not bundle.roots),
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
     return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization

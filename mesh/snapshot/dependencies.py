@@ -146,14 +146,15 @@ class Identity(Dependency[Leaf], frozen=True):
     """The certificate of a service.
 
     The agent generates the key and has the certificate signed, so it provides this one itself. `dns_names` are host
-    names that the certificate must be valid for.
+    names that the certificate must be valid for. With `is_gateway` it has the identity of mesh gateways instead.
     """
 
     service: str
     dns_names: tuple[str, ...] = ()
+    is_gateway: bool = False
 
     def request(self) -> Query:
-        return LeafRequest(service=self.service, dns_names=list(self.dns_names))
+        return LeafRequest(service=self.service, dns_names=list(self.dns_names), is_gateway=self.is_gateway)
 
     def extract(self, reply: LeafResponse) -> Leaf:
         issued = reply.certificate
@@ -253,7 +254,10 @@ class NamespacesEnabled(Dependency[bool], frozen=True):
 
 
 class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
-    """The CA roots of the peers that may call a service, or of all peers if the service is ""."""
+    """The CA roots of the peers that may call a service, or of all peers if the service is "".
+
+    A bundle without roots stands for a peer whose requests mesh gateways verify, and relay to the service.
+    """
 
     method = "Peering.TrustBundles"
     is_optional = True
@@ -264,10 +268,9 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
         return PeeringQuery(name=self.service, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedTrustBundles) -> tuple[TrustBundle, ...]:
-        bundles = reply.bundles or ()
-        return tuple(
-            TrustBundle(bundle.trust_domain, tuple(bundle.root_pems or ()), bundle.peer_name) for bundle in bundles
-        )
+        bundles = (item for item in reply.bundles or () if item.root_pems)
+        direct = (TrustBundle(item.trust_domain, tuple(item.root_pems or ()), item.peer_name) for item in bundles)
+        return *direct, *(TrustBundle(item.trust_domain, (), item.peer_name) for item in reply.relayed or ())
 
 
 class Rules(NamedTuple):

@@ -6,14 +6,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.exports import EXPORTS, uses_mesh_gateways, without_namespaces
+from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways, without_namespaces
 from mesh.load_balancers import HASHING
 from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
-from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name, has_routing, is_relayed
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
@@ -23,6 +23,7 @@ from mesh.snapshot.dependencies import (
     Datacenters,
     Defaults,
     Dependency,
+    EnabledFeatures,
     Endpoints,
     Entries,
     Entry,
@@ -53,6 +54,7 @@ from mesh.snapshot.parts import (
     TcpProxy,
     port_protocol,
 )
+from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import (
     alpn_protocols,
@@ -62,6 +64,7 @@ from mesh.snapshot.traffic import (
     subset_balancing,
     timeout_seconds,
 )
+from model.feature_gates import FULL_EXPORTS
 from model.go.durations import SECOND
 from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
@@ -178,7 +181,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         cluster = naming.datacenter_sni(datacenter, trust_domain)
         draft.add_cluster(_remote_cluster(draft, cluster, timeout), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
-    _add_local_clusters(draft, trust_domain, timeout)
+    chains += _add_local_clusters(draft, trust_domain, timeout)
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
         ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
@@ -188,8 +191,8 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
     _add_listeners(draft, Listener("", "", 0, "", tuple(chains)))
 
 
-def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None:
-    """Add clusters for the services of this datacenter, under each name that callers request."""
+def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> list[FilterChain]:
+    """Add clusters for local services, under each name that callers request; returns the chains of relayed ones."""
     datacenter, namespaces = draft.datacenter, draft.every_namespace
     resolvers = _list_entries(draft, EntryKind.SERVICE_RESOLVER)
     services = draft.require(Services(datacenter, namespace=namespaces)) or ()
@@ -203,8 +206,9 @@ def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> None
                 continue  # It has no instance in the mesh.
             name = naming.service_sni(reference, datacenter, trust_domain, subset)
             draft.add_cluster(_local_cluster(name, reference, resolver, timeout), endpoints)
-    if resolvers is not None:  # Without them, a peer's calls might reach the wrong instances.
-        _add_exported_clusters(draft, services, resolvers, trust_domain, timeout)
+    if resolvers is None:  # Without them, a peer's calls might reach the wrong instances.
+        return []
+    return list(_compose_exports(draft, services, resolvers, trust_domain, timeout))
 
 
 def _list_entries(draft: Draft, kind: str) -> dict[ServiceRef, Any] | None:
@@ -213,14 +217,14 @@ def _list_entries(draft: Draft, kind: str) -> dict[ServiceRef, Any] | None:
     return None if entries is None else {ServiceRef(entry.name, entry.namespace): entry for entry in entries}
 
 
-def _add_exported_clusters(
+def _compose_exports(
     draft: Draft,
     services: Iterable[ServiceRef],
     resolvers: Mapping[ServiceRef, ServiceResolverConfigEntry],
     trust_domain: str,
     timeout: float,
-) -> None:
-    """Add clusters for the calls of peers. An exported name may have only a resolver or splitter, and no instances."""
+) -> Iterator[FilterChain]:
+    """Add clusters for the calls of peers, and yield the chains of relayed services. A name may have no instances."""
     datacenter = draft.datacenter
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
@@ -228,27 +232,39 @@ def _add_exported_clusters(
             return resolvers.get(ServiceRef(name, namespace))
         if kind == EntryKind.SERVICE_SPLITTER:
             return (splitters or {}).get(ServiceRef(name, namespace))
+        if kind == EntryKind.SERVICE_ROUTER:
+            return (routers or {}).get(ServiceRef(name, namespace))
         return draft.require(Entry(kind, name, datacenter))
 
     lookup: Lookup = find
     exports = expand_exports(lookup(*EXPORTS), lookup)
-    if isinstance(draft.results.get(Entry(*EXPORTS, datacenter)), Unavailable):
+    if isinstance(draft.results.get(Entry(*EXPORTS, datacenter)), Unavailable) and _has_full_exports(draft):
         exports = draft.require(ReadableExports(datacenter, namespace=draft.every_namespace))
     if exports is None:
         return
     splitters, routers = (_list_entries(draft, kind) for kind in (EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_ROUTER))
-    if splitters is None:
+    if splitters is None or routers is None:
         return
     if not draft.has_namespaces:
-        exports, lookup = without_namespaces(exports), WithoutNamespaces(find)
-    for exported in dict.fromkeys((*services, *resolvers, *splitters)):
-        target = find_peer_target(exported, lookup, datacenter)
-        peers = sorted(calling_peers(exports, exported, target))
-        if not peers:
+        exports, lookup = without_namespaces(exports) or exports, WithoutNamespaces(find)
+    is_full = _has_full_exports(draft)
+    for exported in dict.fromkeys((*services, *resolvers, *splitters, *routers)):
+        if not consuming_peers(exports, exported):
             continue
-        if exported in (routers or ()):
-            draft.add_problem(f"service {exported}: its service-router does not apply to the calls of peers")
-        endpoints = _target_endpoints(draft, target)
+        target = find_peer_target(exported, lookup, datacenter, is_full)
+        peers = sorted(calling_peers(exports, exported, target))
+        if is_full and has_routing(exported, lookup):
+            if (chain := draft.require(draft.local_chain(exported))) is None:
+                continue
+            if is_relayed(chain):
+                relays = list(compose_relay(draft, chain, exports, trust_domain))
+                ports = _compose_further_ports(draft, relays, target.service)
+                yield from (*relays, *ports)
+                if not ports:
+                    continue
+        elif exported in routers:
+            draft.add_problem(f"service {exported}: its service-router applies to peers only with {FULL_EXPORTS}")
+        endpoints = _target_endpoints(draft, target) if peers else ()
         if endpoints == ():
             continue
         for peer in peers:
@@ -258,6 +274,18 @@ def _add_exported_clusters(
                 if len(target.shares) > 1:  # The policy `random` ignores weights.
                     cluster = msgspec.structs.replace(cluster, balancing=compose_balancing(None))
                 draft.add_cluster(cluster, endpoints)
+
+
+def _compose_further_ports(draft: Draft, relays: Iterable[FilterChain], service: ServiceRef) -> list[FilterChain]:
+    """Return the chains that pass calls to the named ports of a relayed service on unread."""
+    ports = draft.instances(Endpoints(service.name, draft.datacenter, namespace=service.namespace)).ports
+    protocols = tuple(map(port_protocol, dict(ports)))
+    unread = FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS, protocols=protocols)
+    return [msgspec.structs.replace(unread, server_names=relay.server_names) for relay in relays if protocols]
+
+
+def _has_full_exports(draft: Draft) -> bool:
+    return FULL_EXPORTS in (draft.require(EnabledFeatures(draft.datacenter)) or ())
 
 
 def _target_endpoints(draft: Draft, target: PeerTarget) -> tuple[Endpoint, ...] | None:
@@ -474,7 +502,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     connect_timeout = own_timeout or draft.settings.milliseconds("connect_timeout_ms") or 5.0
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
     egresses = list(_list_egresses(draft, link, trust_domain, outside, resolver))
-    is_exported = bool(authorization_rules.peers) and outside is None
+    is_exported = bool(authorization_rules.peers) and outside is None and _has_full_exports(draft)
     peered_name = _find_peered_name(draft, link.service, egresses) if is_exported else ""
     for egress in egresses:
         peers = tuple(peer for peer, _ in authorization_rules.peers) if egress.name == peered_name else ()

@@ -98,7 +98,7 @@ class ClientTls(Part, frozen=True):
     Outside the mesh (`mesh` false) it verifies with `ca_file`, its contents (`ca_text`) or the proxy's environment
     variable that holds them (`ca_variable`), and presents `cert_file` and `key_file`; each may be "". With
     `system_roots` it trusts the system's CAs. Outside the mesh, `identities` are host names or URIs to match in place
-    of the server name, and `certificate` is the name of a `KeyPair` to present.
+    of the server name. `certificate` is the name of a `KeyPair` to present; in the mesh, instead of the leaf.
     """
 
     server_name: str

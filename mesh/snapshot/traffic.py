@@ -87,6 +87,8 @@ from model.structs.routing import (
 
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
+RELAY_CERTIFICATE = "mesh-gateway"
+"""The name of the `KeyPair` with which a mesh gateway relays requests."""
 PEER_CONNECTION_AGE = 30
 """Seconds for which an HTTP connection to a peer takes new requests."""
 
@@ -108,6 +110,8 @@ class UpstreamOptions(NamedTuple):
     tls: ClientTls | None = None
     dialed: int = 0
     """The port number of calls that were redirected to the proxy on their way to an external host."""
+    relay_targets: frozenset[str] | None = None
+    """For a mesh gateway that relays a peer's requests: the IDs of the only targets that get any,."""
 
 
 def parse_upstream_options(settings: Settings) -> UpstreamOptions:
@@ -183,7 +187,14 @@ def chain_traffic(draft: Draft, dependency: Chain, trust_domain: str, options: U
     chain = draft.require(dependency)
     if chain is None or not chain.nodes:
         return None
-    return _ChainTranslator(draft, chain, trust_domain, options, dependency.port.lower()).traffic()
+    return translate_chain(draft, chain, trust_domain, options, dependency.port.lower())
+
+
+def translate_chain(
+    draft: Draft, chain: CompiledDiscoveryChain, trust_domain: str, options: UpstreamOptions, port: str = ""
+) -> Traffic:
+    """Return the traffic by a chain that is known, and add its clusters."""
+    return _ChainTranslator(draft, chain, trust_domain, options, port).traffic()
 
 
 def compose_mirrors(
@@ -242,6 +253,7 @@ class _ChainTranslator:
         self._namespace = stored(chain.namespace)
         self._trust_domain = trust_domain
         self._options = options
+        self._is_relay = options.relay_targets is not None
         self._nodes = chain.nodes or {}
         self._targets = chain.targets or {}
         self._protocol = cast(AppProtocol, chain.protocol if chain.protocol in L7_PROTOCOLS else "tcp")
@@ -293,6 +305,7 @@ class _ChainTranslator:
                 fault=compose_fault(destination.fault),
             )
         balancer, has_no_default = self._nodes[next_key].load_balancer, _leads_to_declared(self._nodes, next_key)
+        mirrors = () if self._is_relay else destination.mirrors or ()
         return Route(
             clusters=self._clusters_behind(next_key),
             match=request_match(route),
@@ -301,7 +314,7 @@ class _ChainTranslator:
             regex_rewrite=compose_regex_rewrite(destination.regex_rewrite),
             cors=compose_cors(destination.cors),
             host=destination.host_rewrite,
-            copies=tuple(compose_mirrors(self._draft, destination.mirrors or (), self._namespace, self._trust_domain)),
+            copies=tuple(compose_mirrors(self._draft, mirrors, self._namespace, self._trust_domain)),
             timeout=route_timeout(destination, self._nodes, next_key),
             idle_timeout=0
             if has_no_default and not destination.idle_timeout
@@ -403,6 +416,8 @@ class _ChainTranslator:
     def _instances(self, target: DiscoveryTarget) -> Instances:
         if self._options.dialed and find_host(self._draft, target) is not None:
             return Instances()
+        if self._is_relay and target.id not in (self._options.relay_targets or ()):
+            return Instances()
         outside = self._options.outside and not target.peer
         return target_instances(self._draft, target, self._port_of(target), connect=not outside)
 
@@ -418,6 +433,8 @@ class _ChainTranslator:
             name = naming.cluster_variant(name, hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12])
         if self._options.outside:
             name = naming.outside_cluster(name)
+        if self._is_relay:
+            name = naming.relay_cluster(name)
         if self._options.dialed:
             name = naming.dialed_cluster(name, self._options.dialed)
         return naming.cluster_variant(name, self._chain.customization_hash, self._port_of(target))
@@ -464,7 +481,7 @@ class _ChainTranslator:
                 self._draft, target_extensions(self._chain, target), target.service_subset, self._port_of(target)
             ),
         )
-        if endpoints == () and (external := find_host(self._draft, target)) is not None:
+        if endpoints == () and not self._is_relay and (external := find_host(self._draft, target)) is not None:
             called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
             cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
         self._draft.add_cluster(cluster, endpoints)
@@ -505,6 +522,7 @@ class _ChainTranslator:
             peer=target.peer,
             alpn=(port_protocol(port), *alpn) if port else alpn,
             versions=self._draft.tls_versions(incoming=False),
+            certificate=RELAY_CERTIFICATE if self._is_relay else "",
         )
 
 

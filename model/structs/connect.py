@@ -123,6 +123,8 @@ class LeafRequest(Query, frozen=True):
     """Request to an agent for the certificate of a service, with its key and additional DNS names."""
 
     dns_names: list[str] | None = None
+    is_gateway: bool = False
+    """Whether it is for the identity of the datacenter's mesh gateways instead, which needs `mesh:write`."""
     service: str = ""
 
 

@@ -157,6 +157,8 @@ class IndexedTrustBundles(Meta, frozen=True):
     """Reply of `Peering.TrustBundles`."""
 
     bundles: list[PeeringTrustBundle] | None = None
+    relayed: Annotated[list[PeeringTrustBundle] | None, WIRE_OMIT] = None
+    """Those of the peers whose requests mesh gateways relay to the service."""
 
 
 class PeeringTokenRequest(Wire, frozen=True):

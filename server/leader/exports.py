@@ -6,6 +6,7 @@ peer treats as the service's proxies.
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,12 +15,12 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.exports import allowed_callers
 from mesh.intentions import WILDCARD, find_intention, for_destination, source_side
 from mesh.naming import GatewayIdentity
-from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name
+from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_relay_targets, find_server_name
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
-from model.feature_gates import PEERED_PORTS
+from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, ServiceKind
 from model.namespaces import Stored
@@ -38,13 +39,21 @@ from model.structs.catalog import (
     ServiceConnect,
     ServiceRef,
 )
+from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceResolverSubset
 from server.endpoints.mesh.gateways import connect_instances
 from server.endpoints.mesh.intentions import intentions_to
-from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports
+from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports, find_relayed_chain
 from server.leader.imports import find_wan_address
 from server.state.feature_gates import is_enabled
 from server.state.store import Store
+
+
+class _Offer(NamedTuple):
+    """How a peer calls a service through our gateways, and the best status of the instances behind them."""
+
+    meta: PeeringServiceMeta
+    status: str
 
 
 def exported_service(
@@ -67,23 +76,42 @@ def exported_service(
         _exported_instance(row)
         for row in catalog.with_checks(instance for instance in instances if not instance.service.kind)
     ]
-    proxies = _exported_proxies(store, service, peer, datacenter, trust_domain, watch, default_allow)
+    is_full = is_enabled(store, FULL_EXPORTS, watch)
+    offer = _offer_connections(store, service, peer, datacenter, trust_domain, watch, default_allow)
+    if is_full and (chain := find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)):
+        sni = naming.peered_sni(service, peer, trust_domain)
+        offer = _offer_requests(store, chain, sni, GatewayIdentity(trust_domain, datacenter), offer, watch)
+    proxies = []
+    if offer is not None:
+        gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
+        proxies = [_gateway_as_proxy(row, service, offer) for row in catalog.with_checks(gateways)]
+    if not is_full:
+        rows, proxies = list(map(without_details, rows)), list(map(without_details, proxies))
     return {name: rows, name + PROXY_SUFFIX: proxies}
 
 
-def _exported_proxies(
+def without_details(row: CheckServiceNode) -> CheckServiceNode:
+    """Return an exported instance without tagged addresses, and without the ID and metadata of its node."""
+    node = row.node and Node(node=row.node.node, address=row.node.address, datacenter=row.node.datacenter)
+    service = row.service and msgspec.structs.replace(row.service, tagged_addresses=None)
+    return msgspec.structs.replace(row, node=node, service=service)
+
+
+def _offer_connections(
     store: Store, exported: ServiceRef, peer: str, datacenter: str, trust_domain: str, watch: Watch, default_allow: bool
-) -> list[CheckServiceNode]:
-    """Return the mesh gateways as the proxies of a service, with the facts of the service that gets its calls."""
+) -> _Offer | None:
+    """Describe the service that gets the connections to an exported one; None if it is not in the mesh."""
     lookup = store.config_entries.lookup(watch)
-    target = find_peer_target(exported, lookup, datacenter)
+    is_full = is_enabled(store, FULL_EXPORTS, watch)
+    target = find_peer_target(exported, lookup, datacenter, is_full)
     service = target.service
     catalog = store.catalog.within(service.namespace)
-    proxies = catalog.with_checks(connect_instances(store, service, watch)[0])
+    in_mesh, _ = connect_instances(store, service, watch) if is_full else catalog.connect_instances(service.name, watch)
+    proxies = catalog.with_checks(in_mesh)
     if not proxies:
-        return []
+        return None
     if service != exported and peer not in calling_peers(effective_exports(store, watch)[0], exported, target):
-        return []
+        return None
     defaults = resolve_defaults(lookup, service.name, [], namespace=service.namespace).proxy_config
     settings = Settings(defaults, service.name, lambda problem: None)  # Its own proxies report problems.
     ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
@@ -101,16 +129,37 @@ def _exported_proxies(
             *_gateway_identities(GatewayIdentity(trust_domain, datacenter), target, settings.protocol),
         ],
     )
-    statuses = [status for subset in target.subsets for status in _statuses_in(subset, proxies)]
-    if any(row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in proxies):
-        instances = catalog.with_checks(catalog.service_instances(service.name, watch)[0])
-        statuses += (status for subset in target.subsets if subset.filter for status in _statuses_in(subset, instances))
-    best = min(statuses, key=CHECK_STATUSES.index, default=CRITICAL)
-    gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
-    return [
-        _gateway_as_proxy(row, exported, meta, max(best, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
-        for row in catalog.with_checks(gateways)
-    ]
+    statuses = set[str]().union(*(_list_statuses(store, service, subset, proxies, watch) for subset in target.subsets))
+    return _Offer(meta, min(statuses, key=CHECK_STATUSES.index, default=CRITICAL))
+
+
+def _offer_requests(
+    store: Store, chain: CompiledDiscoveryChain, sni: str, gateway: GatewayIdentity, direct: _Offer | None, watch: Watch
+) -> _Offer:
+    """Describe a relayed service. Its further ports stay as in `direct`.
+
+    Callers accept only the gateway, or they would keep the connections that it passed on before it got the routes.
+    """
+    meta = PeeringServiceMeta(protocol=chain.protocol, sni=[sni], spiffe_id=[gateway.uri])
+    if direct is not None and len(direct.meta.ports or ()) > 1:
+        meta = msgspec.structs.replace(meta, ports=direct.meta.ports, spiffe_id=direct.meta.spiffe_id)
+    statuses = set[str]()
+    for target in find_relay_targets(chain, effective_exports(store, watch)[0]):
+        service = target.service_ref
+        proxies = store.catalog.within(service.namespace).with_checks(connect_instances(store, service, watch)[0])
+        statuses |= _list_statuses(store, service, target.subset, proxies, watch)
+    return _Offer(meta, min(statuses, key=CHECK_STATUSES.index, default=CRITICAL))
+
+
+def _list_statuses(
+    store: Store, service: ServiceRef, subset: ServiceResolverSubset, proxies: Sequence[CheckServiceNode], watch: Watch
+) -> set[str]:
+    """Return the statuses of a subset's proxies, and of its instances if they are behind a terminating gateway."""
+    statuses = _statuses_in(subset, proxies)
+    if subset.filter and any(row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in proxies):
+        catalog = store.catalog.within(service.namespace)
+        statuses |= _statuses_in(subset, catalog.with_checks(catalog.service_instances(service.name, watch)[0]))
+    return statuses
 
 
 def _gateway_identities(gateway: GatewayIdentity, target: PeerTarget, protocol: str) -> list[str]:
@@ -212,9 +261,7 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
     return _exported_row(row.node, exported, _worst_status(row.checks or ()))
 
 
-def _gateway_as_proxy(
-    row: CheckServiceNode, exported: ServiceRef, meta: PeeringServiceMeta, status: str
-) -> CheckServiceNode:
+def _gateway_as_proxy(row: CheckServiceNode, exported: ServiceRef, offer: _Offer) -> CheckServiceNode:
     """Return a mesh gateway as a proxy of the service, at its WAN address."""
     assert row.node is not None
     assert row.service is not None
@@ -228,7 +275,8 @@ def _gateway_as_proxy(
         port=port,
         weights=gateway.weights,
         proxy=ConnectProxyConfig(destination_service_name=name),
-        connect=ServiceConnect(peer_meta=meta),
+        connect=ServiceConnect(peer_meta=offer.meta),
         namespace=exported.namespace,
     )
+    status = max(offer.status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index)
     return _exported_row(row.node, service, status)

@@ -28,6 +28,7 @@ from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
 from model.errors import RpcError
+from model.feature_gates import FULL_EXPORTS
 from model.go.time import GoTime
 from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
@@ -55,7 +56,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service
+from server.leader.exports import exported_service, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -69,6 +70,7 @@ from server.leader.imports import (
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
+from server.state.feature_gates import is_enabled
 
 W = TypeVar("W", bound=Wire)
 log = logging.getLogger("lictor.peering")
@@ -140,6 +142,7 @@ class PeerStream:
         """Whether the peer has ended the peering; the call may close before `run` gets to that message."""
         self._is_paused = False
         self._has_namespaces = context.fsm.store.namespaces.enabled
+        self._has_full_exports = is_enabled(context.fsm.store, FULL_EXPORTS)
         self._peer_has_namespaces = bool(peering.remote.partition)
         """Only Consul Enterprise reports a partition; lictor says so when it subscribes."""
         self._refused: set[str] = set()
@@ -229,7 +232,7 @@ class PeerStream:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._keep_alive())
-                tasks.create_task(self._await_namespaces())
+                tasks.create_task(self._await_features())
                 tasks.create_task(self._import())
                 tasks.create_task(self._export_roots())
                 tasks.create_task(self._export_addresses())
@@ -251,13 +254,15 @@ class PeerStream:
                 raise CallError(Code.DEADLINE_EXCEEDED, "the peer is silent")
             self.send(PeerMessage(heartbeat=Nothing()))
 
-    async def _await_namespaces(self) -> None:
-        """End the stream when namespaces are enabled, so that both sides begin anew with all services."""
+    async def _await_features(self) -> None:
+        """End the stream when namespaces or full exports are switched, so that both sides send everything again."""
         while True:
             store, watch = self._context.fsm.store, Watch()
             store.namespaces.get("", watch)
             if store.namespaces.enabled != self._has_namespaces:
                 raise CallError(Code.ABORTED, "the stream starts again, because namespaces have been switched")
+            if is_enabled(store, FULL_EXPORTS, watch) != self._has_full_exports:
+                raise CallError(Code.ABORTED, f"the stream starts again, because {FULL_EXPORTS} has been switched")
             await watch.wait(store.watches, MAX_WATCH)
 
     # Exports
@@ -513,14 +518,19 @@ class PeerStream:
         await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, new_bundle)
 
     def _find_other_owner(self, trust_domain: str, roots: list[str]) -> str:
-        """Describe a cluster that has this trust domain and none of these roots; "" if there is none."""
+        """Describe a cluster that has this trust domain and cannot share it with the peer; "" if there is none."""
         store = self._context.fsm.store
+        earlier = store.peerings.bundles.get(self._peering.name)
+        if earlier is not None and earlier.trust_domain == trust_domain:
+            return ""  # Readers of the bundles decide whom to trust.
+        # The oldest bundle of a domain takes precedence, so a peer must not move its own into another's domain.
+        may_share = self._has_full_exports and earlier is None
         own_roots = [root.root_cert for root in store.connect_ca.list_roots()[0]]
         own = PeeringTrustBundle(trust_domain=self._context.ca.trust_domain, root_pems=own_roots)
         for other in (own, *store.peerings.all_bundles()[0]):
             is_related = bool({pem.strip() for pem in roots} & {pem.strip() for pem in other.root_pems or ()})
             is_same_domain = other.trust_domain.lower() == trust_domain.lower()
-            if other.peer_name != self._peering.name and is_same_domain and not is_related:
+            if other.peer_name != self._peering.name and is_same_domain and not (is_related and may_share):
                 return f"peer {other.peer_name}" if other.peer_name else "this cluster"
         return ""
 
@@ -550,11 +560,7 @@ def _encode_instances(rows: list[CheckServiceNode]) -> bytes:
     value = encode(Instances(nodes=rows))
     if len(value) <= MAX_RESOURCE:
         return value
-    reduced = []
-    for row in rows:
-        node = row.node and msgspec.structs.replace(row.node, id="", meta=None, tagged_addresses=None)
-        reduced.append(msgspec.structs.replace(row, node=node))
-    return encode(Instances(nodes=reduced))
+    return encode(Instances(nodes=list(map(without_details, rows))))
 
 
 def _digest(value: bytes) -> bytes:

@@ -8,15 +8,16 @@ from envoy.config.rbac.v3 import rbac_pb2
 from mesh.envoy.http.jwt import require_any_token
 from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message
-from mesh.envoy.policies.atoms import match_trust_domain, translate_atom
+from mesh.envoy.policies.atoms import match_gateway, match_relayed, match_trust_domain, translate_atom
 from mesh.envoy.policies.formulas import denying_rules, from_message
-from mesh.naming import ACCOUNT_DOMAIN, trust_domain_prefix
+from mesh.naming import ACCOUNT_DOMAIN, RELAYED_CALLER_HEADER, trust_domain_pattern, trust_domain_prefix
 from mesh.policies.authorization import Authorization
+from mesh.policies.conditions import TRUST_DOMAIN
 from mesh.policies.decision import decide
 from mesh.policies.formulas import Formula, Term, all_of, any_of, negate
 from mesh.requests import JwtRequirement
 
-_UNTRUSTED, _PEER_MARK = "trust-domain", "has_peers_"
+_UNTRUSTED, _RELAY, _PEER_MARK = "trust-domain", "relay", "has_peers_"
 
 
 def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtRequirement] = ()) -> Message:
@@ -27,6 +28,7 @@ def access_rules(authorization: Authorization, http: bool, tokens: Sequence[JwtR
     denials = list(decide(authorization, http, functools.partial(translate_atom, authorization, http)).denials)
     if tokens:
         denials.append(("token", negate(from_message(require_any_token(tokens)))))
+    denials.append((_RELAY, _is_invalid_relay(authorization, http)))
     return rbac_pb2.RBAC(**denying_rules([*denials, (_UNTRUSTED, _is_untrusted(authorization, http))]))
 
 
@@ -54,6 +56,19 @@ def _is_untrusted(authorization: Authorization, http: bool) -> Formula:
     has_local_name = any_of(Term({"authenticated": {"principal_name": {"contains": text}}}) for text in prefixes)
     is_impostor = all_of((any_of(_match_domains(authorization.federated)), has_local_name))
     return any_of((_at_least_two(domains), is_unknown, is_impostor))
+
+
+def _is_invalid_relay(authorization: Authorization, http: bool) -> Formula:
+    """Only mesh gateways may name a caller. They must not pass as themselves, which would evade the rules for peers."""
+    names_caller = Term({"header": {"name": RELAYED_CALLER_HEADER, "present_match": True}})
+    if http and authorization.relayed:
+        is_valid = match_relayed(authorization, (trust_domain_pattern(domain) for _, domain in authorization.relayed))
+        return all_of((any_of((names_caller, match_gateway(authorization))), negate(is_valid)))
+    # A gateway may learn of a route before this proxy does.
+    has_peer_rules = any(rule.source_peer for rule in authorization.rules) or authorization.has_condition(TRUST_DOMAIN)
+    if authorization.plain or not (authorization.relayed or has_peer_rules):
+        return False
+    return names_caller if http else match_gateway(authorization)
 
 
 def _match_domains(trust_domains: Sequence[str]) -> list[Term]:

@@ -44,10 +44,19 @@ def translate_atom(authorization: Authorization, http: bool, atom: Atom) -> Form
     match atom:
         case IsFrom(peer, source):
             domain = _domain_of(authorization, peer)
-            return match_trust_domain(domain) if source is None else _match_name(_service_expression(domain, source))
+            is_direct = _match_name(_service_expression(domain, source)) if source else match_trust_domain(domain)
+            names = (
+                _service_expression(item, source) if source else naming.trust_domain_pattern(item)
+                for name, item in authorization.relayed
+                if name == peer
+            )
+            return _or_relayed(authorization, http, is_direct, names)
         case HasValue(attribute, values=values):
             if attribute in keys.IDENTITY_KEYS:
-                return _match_identity(authorization, attribute, values)
+                domains = (domain for _, domain in authorization.relayed)
+                matching = (item for item in domains if any(matches_peer(attribute, value, item) for value in values))
+                is_direct = _match_identity(authorization, attribute, values)
+                return _or_relayed(authorization, http, is_direct, map(naming.trust_domain_pattern, matching))
             if attribute in keys.TOKEN_KEYS:
                 return _match_token(authorization, atom)
             return UNKNOWN if attribute == keys.PORT else any_of(Term(_matcher(atom, value)) for value in values)
@@ -118,6 +127,26 @@ def _matcher(atom: HasValue, value: str) -> dict[str, Any]:
 
 
 # Identities
+
+
+def _or_relayed(authorization: Authorization, http: bool, is_direct: Formula, expressions: Iterable[str]) -> Formula:
+    """Extend a condition on certificates to relayed callers. A mesh gateway then counts only as the one it names."""
+    if not (http and authorization.relayed):
+        return is_direct
+    is_own = all_of((is_direct, negate(match_gateway(authorization))))
+    return any_of((is_own, match_relayed(authorization, expressions)))
+
+
+def match_gateway(authorization: Authorization) -> Term:
+    """Return whether the certificate is that of our mesh gateways."""
+    return Term({"authenticated": {"principal_name": {"prefix": naming.gateway_prefix(authorization.trust_domain)}}})
+
+
+def match_relayed(authorization: Authorization, expressions: Iterable[str]) -> Formula:
+    """Return whether one of our mesh gateways makes a request for a caller whose name matches some expression."""
+    patterns = ({"safe_regex": {"regex": naming.relayed_caller_pattern(item)}} for item in expressions)
+    headers = (Term({"header": {"name": naming.RELAYED_CALLER_HEADER, "string_match": item}}) for item in patterns)
+    return all_of((match_gateway(authorization), any_of(headers)))
 
 
 def _has_name(expressions: Iterable[str]) -> Formula:

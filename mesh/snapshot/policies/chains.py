@@ -7,10 +7,12 @@ from mesh.policies.authorization import Authorization
 from mesh.policies.conditions import HTTP_KEYS, SERVER_NAME
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, TcpProxy
+from mesh.snapshot.relay import forward_relayed_callers
 
 
 def add_policy_filters(draft: Draft) -> None:
     """Complete the chains of all listeners, once they and their route tables have their authorizations."""
+    forward_relayed_callers(draft)
     for number, listener in enumerate(draft.listeners):
         is_own = listener.direction == "inbound" or not draft.service.proxy.destination_service_name
         if is_own and not listener.custom:

@@ -45,7 +45,8 @@ async def _list_bundles(context: Context, service: _Subject, options: dict[str, 
         raise CallError(Code.UNKNOWN, "missing service name")
     args = PeeringQuery(name="" if is_gateway else service.name, namespace=service.namespace, **options)
     reply: IndexedTrustBundles = await context.call("Peering.TrustBundles", args)
-    return reply
+    bundles = {bundle.peer_name: bundle for bundle in (*(reply.bundles or ()), *(reply.relayed or ()))}
+    return IndexedTrustBundles(index=reply.index, bundles=list(bundles.values()))
 
 
 async def _read_bundle(context: Context, peer: _Subject, options: dict[str, Any]) -> IndexedTrustBundles:

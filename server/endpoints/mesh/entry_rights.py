@@ -10,13 +10,14 @@ import msgspec
 
 from mesh.entries.references import WILDCARD, find_references, refers_to_entry
 from mesh.exports import consuming_peers
-from mesh.lookup import WithoutNamespaces
+from mesh.lookup import Lookup, WithoutNamespaces
 from mesh.peer_targets import find_peer_target, find_resolved_target
 from mesh.policies.index import admits_plain_callers
 from mesh.policies.permissive import require_permissive
 from model.acl.authorizer import Access
 from model.errors import PermissionDenied, RpcError
-from model.kinds import EntryKind
+from model.feature_gates import FULL_EXPORTS
+from model.kinds import ROUTING_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.structs import config_entries
@@ -29,14 +30,15 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
 )
 from model.structs.catalog import ServiceRef
-from model.structs.config_rpc import CONFIG_ENTRY_KINDS
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS, kind_of
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry, WorkloadSelector
 from server.endpoints.mesh.code_rights import authorize_entry_code
-from server.endpoints.peering.exports import effective_exports
+from server.endpoints.peering.exports import effective_exports, find_relayed_chain, list_aliases
 from server.query.authorizer import Authorizer
 from server.state.config_entries import entry_key, entry_name
+from server.state.feature_gates import is_enabled
 from server.state.store import Store
 
 _MESH_ENTRIES = (
@@ -160,6 +162,8 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
                 require_write(authz, holders[0])
     if isinstance(entry, _Diverting):
         _require_export(store, authz, entry)
+    if kind_of(entry) in ROUTING_KINDS and is_enabled(store, FULL_EXPORTS) and not authz.allowed("mesh", "write"):
+        _require_relay_targets(store, authz, entry)
     return authorize_entry_code(store, own, entry)
 
 
@@ -175,11 +179,10 @@ def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> Non
     if authz.allowed("mesh", "write"):
         return
     source = ServiceRef(written.name, written.namespace)
-    stored_entries = store.config_entries.lookup()
+    after = _lookup_after(store, written)
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        is_written = EntryKey(kind, name, namespace) == entry_key(written)
-        entry = written if is_written else stored_entries(kind, name, namespace)
+        entry = after(kind, name, namespace)
         if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:  # It may name this datacenter.
             return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
         return entry
@@ -193,10 +196,42 @@ def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> Non
     aliases = [entry for entry in store.config_entries.leading_to(source) if isinstance(entry, _Diverting)]
     names = (ServiceRef(entry.name, entry.namespace) for entry in (written, *aliases))
     if {peer for name in names for peer in consuming_peers(exports, name)} - consuming_peers(exports, target):
-        raise PermissionDenied(
-            f'peers can call "{source}", so this entry would export "{target}": '
-            "that needs 'service:write' on it, or 'mesh:write'"
-        )
+        raise _would_export(source, target)
+
+
+def _require_relay_targets(store: Store, authz: Authorizer, written: Any) -> None:
+    """Do the same as `_require_export` for the new targets of relayed services, in whichever datacenter they are."""
+    exports, _ = effective_exports(store, None)
+
+    def list_targets(service: ServiceRef, lookup: Lookup) -> set[ServiceRef]:
+        chain = find_relayed_chain(service, lookup, "")
+        return {target.service_ref for target in ((chain and chain.targets) or {}).values() if not target.peer}
+
+    for source in list_aliases(store, ServiceRef(written.name, written.namespace)):
+        if peers := consuming_peers(exports, source):
+            before = list_targets(source, store.config_entries.lookup())
+            for target in list_targets(source, _lookup_after(store, written)) - before:
+                may_write = authz.within(target.namespace).allowed("service", "write", target.name)
+                if not may_write and peers - consuming_peers(exports, target):
+                    raise _would_export(source, target)
+
+
+def _lookup_after(store: Store, written: Any) -> Lookup:
+    """Return the entries as they would be with one more."""
+    stored_entries = store.config_entries.lookup()
+
+    def find(kind: str, name: str, namespace: Stored = "") -> Any:
+        is_written = EntryKey(kind, name, namespace) == entry_key(written)
+        return written if is_written else stored_entries(kind, name, namespace)
+
+    return find if store.namespaces.enabled else WithoutNamespaces(find)
+
+
+def _would_export(source: ServiceRef, target: ServiceRef) -> PermissionDenied:
+    return PermissionDenied(
+        f'peers can call "{source}", so this entry would export "{target}": '
+        "that needs 'service:write' on it, or 'mesh:write'"
+    )
 
 
 def require_destination(store: Store, authz: Authorizer, service: ServiceRef) -> None:

@@ -1,12 +1,17 @@
 """Internal: the services that this cluster exports to peers, and those that it imports from them."""
 
+from typing import NamedTuple
+
 import msgspec
 
+from mesh.chains import compile_chain
 from mesh.exports import EXPORTS, Exports, consuming_peers, exported_to, resolve_exports, without_namespaces
-from mesh.peer_targets import calling_peers, find_peer_target
+from mesh.lookup import Lookup
+from mesh.peer_targets import calling_peers, find_peer_target, find_relay_targets, has_routing, is_relayed
 from mesh.sameness import expand_exports
 from model.errors import RpcError
-from model.kinds import EntryKind
+from model.feature_gates import FULL_EXPORTS
+from model.kinds import ROUTING_KINDS
 from model.namespaces import ANY_NAMESPACE, Stored, stored
 from model.store import topics
 from model.store.watches import Watch
@@ -18,6 +23,8 @@ from model.structs.catalog_rpc import (
     ServiceDumpRequest,
 )
 from model.structs.config_entries import ExportedServicesConfigEntry
+from model.structs.config_rpc import kind_of
+from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.peering import (
     ImportedService,
     IndexedExportedServices,
@@ -25,11 +32,11 @@ from model.structs.peering import (
     ResolvedExportedService,
     ServiceConsumers,
 )
-from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
 from server.query.selection import Selection
+from server.state.feature_gates import gates_index, is_enabled
 from server.state.store import Store
 
 PROXY_SUFFIX = "-sidecar-proxy"
@@ -74,37 +81,73 @@ def list_exports(
     indexes = [index, store.catalog.service_names(watch)[1]]
 
     def find_services(namespace: Stored) -> list[ServiceRef]:
-        services, changed = _list_services(store, "", within if namespace == ANY_NAMESPACE else namespace, watch)
-        indexes.append(changed)
-        return [service for service in services if _matches_wildcard(store, service)]
+        place = within if namespace == ANY_NAMESPACE else namespace
+        services, changed = _list_services(store, "", place, watch)
+        indexes.extend((changed, gates_index(store)))
+        services = [service for service in services if _matches_wildcard(store, service)]
+        for kind in ROUTING_KINDS if is_enabled(store, FULL_EXPORTS, watch) else ():  # These need no instances.
+            entries, changed = store.config_entries.list_kind(kind, watch, place)
+            indexes.append(changed)
+            services += (ServiceRef(entry.name, entry.namespace) for entry in entries)
+        return [service for service in services if not _is_being_deleted(store, service.namespace)]
 
     exports = resolve_exports(entry, find_services, peer)
     return exports, max(indexes)
 
 
-def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watch | None) -> tuple[set[str], int]:
-    """Return the peers that may call a service, by its name or by one that leads to it, and the index."""
+class Callers(NamedTuple):
+    """The peers that may connect to a service, those whose requests are relayed to it, and the index to wait from."""
+
+    direct: set[str]
+    relayed: set[str]
+    last_index: int
+
+
+def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watch | None) -> Callers:
+    """Return the peers that may call a service, by its name or by one that leads to it."""
     entries, namespace = store.config_entries, service.namespace
-    exports, index = effective_exports(store, watch, namespace)
-    if exports is None:
-        return set(), index
+    exports, index = effective_exports(store, watch)
+    index = max(index, gates_index(store))
+    if exports is None or not is_enabled(store, FULL_EXPORTS, watch):
+        return Callers(consuming_peers(exports, service), set(), index)
     if watch is not None:
-        for kind in (EntryKind.SERVICE_RESOLVER, EntryKind.SERVICE_SPLITTER):
-            watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind)))
-    peers, visited = consuming_peers(exports, service), {namespace}
-    for entry in entries.leading_to(service):
-        if isinstance(entry, ServiceResolverConfigEntry | ServiceSplitterConfigEntry) and entry.namespace == namespace:
-            alias = ServiceRef(entry.name, namespace)
-            target = find_peer_target(alias, entries.lookup(watch, visited), datacenter)
-            if target.service == service:
-                peers |= calling_peers(exports, alias, target)
-    return peers, max(index, entries.index_in(*visited))
+        for kind in ROUTING_KINDS:
+            watch.track(*topics.tracked_in(store.namespaces.every, topics.entries_of_kind(kind)))
+    direct, relayed, visited = set[str](), set[str](), {namespace}
+    lookup = entries.lookup(watch, visited)
+    for name in list_aliases(store, service):
+        if not (peers := consuming_peers(exports, name)):
+            continue
+        if (chain := find_relayed_chain(name, lookup, datacenter)) is not None:
+            if any(target.service_ref == service for target in find_relay_targets(chain, exports)):
+                relayed |= peers
+            proxies, changed = store.catalog.within(namespace).connect_instances(service.name, watch)
+            index = max(index, changed)
+            if not any(len(row.service.proxy.local_service_ports or ()) > 1 for row in proxies):
+                continue  # Only calls to further ports bypass the routes.
+        target = find_peer_target(name, lookup, datacenter)
+        if service in (name, target.service):
+            direct |= peers if name == service else calling_peers(exports, name, target)
+    return Callers(direct, relayed, max(index, entries.index_in(*visited)))
+
+
+def list_aliases(store: Store, service: ServiceRef) -> set[ServiceRef]:
+    """Return a service, and those whose chains may lead to it."""
+    leading = store.config_entries.leading_to(service)
+    return {service, *(ServiceRef(item.name, item.namespace) for item in leading if kind_of(item) in ROUTING_KINDS)}
+
+
+def find_relayed_chain(service: ServiceRef, lookup: Lookup, datacenter: str) -> CompiledDiscoveryChain | None:
+    """Return the chain of a service if mesh gateways relay it while it is exported."""
+    try:
+        chain = compile_chain(service, lookup, datacenter) if has_routing(service, lookup) else None
+    except RpcError:
+        return None
+    return chain if chain is not None and is_relayed(chain) else None
 
 
 def _matches_wildcard(store: Store, service: ServiceRef) -> bool:
     """Return whether `*` exports a name of the catalog: not that of proxies or gateways, which peers never see."""
-    if service.namespace and _is_being_deleted(store, service.namespace):
-        return False
     catalog = store.catalog.within(service.namespace)
     return catalog.has_instances("", service.name) or catalog.is_in_mesh(service.name)
 

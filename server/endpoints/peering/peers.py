@@ -6,6 +6,7 @@ import hmac
 import ipaddress
 import re
 import ssl
+from operator import attrgetter
 
 import msgspec
 
@@ -17,6 +18,7 @@ from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
 from model.errors import PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
+from model.feature_gates import FULL_EXPORTS
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.go.time import GoTime
@@ -59,6 +61,7 @@ from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
+from server.state.feature_gates import gates_index, is_enabled
 
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64
@@ -170,27 +173,39 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     elif not authz.allowed_some("service", "write"):
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
-    bundles = _with_common_roots(bundles)
-    if args.name:
-        consumers, exports_index = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
-        # Callers from a datacenter of our own federation are local ones: a peer's intentions would apply to all those.
-        own_domain = context.ca.trust_domain.lower()
-        bundles = [item for item in bundles if item.peer_name in consumers and item.trust_domain.lower() != own_domain]
-        index = max(index, exports_index)
-    return IndexedTrustBundles(bundles=bundles, index=index)
+    bundles, index = _select_trusted(bundles, is_enabled(store, FULL_EXPORTS, watch)), max(index, gates_index(store))
+    if not args.name:
+        return IndexedTrustBundles(bundles=bundles, index=index)
+    callers = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
+    # Callers from a datacenter of our own federation are local ones: a peer's intentions would apply to all those.
+    bundles = [item for item in bundles if item.trust_domain.lower() != context.ca.trust_domain.lower()]
+    return IndexedTrustBundles(
+        bundles=[item for item in bundles if item.peer_name in callers.direct],
+        relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
+        index=max(index, callers.last_index),
+    )
 
 
-def _with_common_roots(bundles: list[PeeringTrustBundle]) -> list[PeeringTrustBundle]:
-    """Leave peers that share a trust domain only the roots that all of them have, so that none can act as another."""
-    common: dict[str, set[str]] = {}
-    for bundle in bundles:
-        roots = {pem.strip() for pem in bundle.root_pems or ()}
-        common.setdefault(bundle.trust_domain.lower(), roots).intersection_update(roots)
+def _select_trusted(bundles: list[PeeringTrustBundle], may_share: bool) -> list[PeeringTrustBundle]:
+    """Leave peers that share a trust domain only the roots that all of them have, so that none can act as another.
+
+    A peer is left out while it lacks the newest root of the domain's first peer, whose rotation it could block.
+    """
+    by_domain: dict[str, list[PeeringTrustBundle]] = {}
+    for bundle in sorted(bundles, key=attrgetter("create_index")):
+        sharing = by_domain.setdefault(bundle.trust_domain.lower(), [])
+        if not sharing or (may_share and _find_newest_root(sharing[0]) in (bundle.root_pems or ())):
+            sharing.append(bundle)
     trusted = []
-    for bundle in bundles:
-        if pems := [pem for pem in bundle.root_pems or () if pem.strip() in common[bundle.trust_domain.lower()]]:
-            trusted.append(msgspec.structs.replace(bundle, root_pems=pems))
-    return trusted
+    for sharing in by_domain.values():
+        common = [pem for pem in sharing[0].root_pems or () if all(pem in (item.root_pems or ()) for item in sharing)]
+        trusted += (msgspec.structs.replace(bundle, root_pems=common) for bundle in sharing if common)
+    return sorted(trusted, key=attrgetter("peer_name"))
+
+
+def _find_newest_root(bundle: PeeringTrustBundle) -> str:
+    roots = bundle.root_pems or ()
+    return max(roots, key=lambda pem: certificates.load_certificate(pem).not_valid_before_utc, default="")
 
 
 @write("Peering.GenerateToken")

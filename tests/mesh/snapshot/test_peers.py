@@ -11,7 +11,7 @@ from mesh.envoy.clusters import HTTP_OPTIONS, cluster_message
 from mesh.snapshot.parts import Endpoint
 from model.codec.wire import from_wire
 from model.commands import CommandType, encode_command
-from model.feature_gates import LOCALIZED_DNS
+from model.feature_gates import FULL_EXPORTS, LOCALIZED_DNS
 from model.store.watches import Watch
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
 from model.structs.catalog_rpc import RegisterRequest
@@ -291,7 +291,7 @@ async def test_a_gateway_weights_endpoints_by_the_splitter_and_reports_a_router(
     shares = {endpoint.address: round(100 * endpoint.weight / total) for endpoint in snapshot.endpoints[SNI]}
     assert shares == {"10.0.0.1": 10, "10.0.0.2": 45, "10.0.0.3": 45}
     assert snapshot.find_cluster(SNI).balancing.policy == ""
-    assert snapshot.problems == ("service web: its service-router does not apply to the calls of peers",)
+    assert snapshot.problems == (f"service web: its service-router applies to peers only with {FULL_EXPORTS}",)
 
 
 @pytest.mark.parametrize(("policy", "applied"), [("least_request", "least_request"), ("maglev", "")])
@@ -313,6 +313,9 @@ async def test_a_terminating_gateway_trusts_a_peer_only_for_exported_services() 
     await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}, {"Name": "db"}])
     await _with_peer(world)
     await _export(world)
+    (found,) = (await world.compose(gateway)).listeners
+    assert not any(chain.tls.peers for chain in found.chains)
+    await world.server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
     (found,) = (await world.compose(gateway)).listeners
     assert {chain.server_names[-1]: chain.tls.peers for chain in found.chains} == {
         SNI: ("east",),

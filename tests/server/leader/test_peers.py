@@ -1,6 +1,7 @@
 """The roots and addresses of a peer follow its reports, and a deletion reaches a peer that is busy importing."""
 
 import asyncio
+import time
 from unittest import mock
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from eventloop.tasks import Tasks
 from model.codec.wire import Wire
 from model.commands import CommandType
+from model.feature_gates import FULL_EXPORTS
 from model.structs.messages.peering_messages import PEERING
 from model.structs.peer_stream import ADDRESSES, BUNDLE, Nothing, Open, PeerMessage, ServerAddresses, encode
 from model.structs.peering import (
@@ -138,6 +140,7 @@ async def test_a_retired_root_of_the_token_is_no_longer_trusted() -> None:
 async def test_peers_of_one_trust_domain_get_only_their_common_roots() -> None:
     shared, other = await create_root(), await create_root()
     server = await create_server(Peering(id="0", name="unused"))
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
     own, own_domain = server.store.connect_ca.list_roots()[0][0].root_cert, server.ca.trust_domain
     sent = {
         "east": ("far.consul", [shared]),
@@ -159,3 +162,21 @@ async def test_peers_of_one_trust_domain_get_only_their_common_roots() -> None:
 
     assert await list_roots("web") == {"east": [shared], "west": [shared]}
     assert await list_roots("") == {"east": [shared], "west": [shared], "sibling": [own]}
+
+    async def report(name: str, domain: str, roots: list[str]) -> None:
+        bundle = PeeringTrustBundle(trust_domain=domain, root_pems=roots)
+        await receive_resource(server, Peering(id=name, name=name), BUNDLE, bundle)
+
+    await report("north", "north.consul", [other])
+    await report("north", "far.consul", [shared])
+    assert (await list_roots("web"))["north"] == [other], "a peer cannot move into another's domain"
+
+    with mock.patch("time.time", return_value=time.time() + 10):
+        newer = await create_root()
+    await report("east", "far.consul", [shared, newer])
+    assert await list_roots("web") == {"east": [shared, newer], "north": [other]}, "west blocks no rotation"
+    await report("west", "far.consul", [other, newer])
+    assert await list_roots("web") == {"east": [newer], "north": [other], "west": [newer]}
+
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=False)
+    assert await list_roots("web") == {"east": [shared, newer], "north": [other]}

@@ -124,4 +124,5 @@ def test_a_peering_outlives_the_move_from_consul(clusters: list[Cluster]) -> Non
     moved.until(lambda: moved.sees("web") == [])
     moved.json("PUT", "/v1/agent/service/register", {"Name": "new", "Port": 81})
     moved.export("web", "new")
-    stays.until(lambda: stays.sees("new"))
+    (row,) = stays.until(lambda: stays.sees("new"))
+    assert row["Node"]["ID"], "the takeover enables peering-full-exports"

@@ -2,6 +2,7 @@
 
 import pytest
 
+from model.feature_gates import FULL_EXPORTS
 from model.parsers.config_entry_input import parse_entry
 from server.endpoints.mesh.entry_rights import can_read
 from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
@@ -40,10 +41,13 @@ async def test_rules_determine_which_kinds_are_readable(rules: str, seen: tuple[
     [
         {"Kind": "service-resolver", "Redirect": {"Service": "db"}},
         {"Kind": "service-splitter", "Splits": [{"Service": "db", "Weight": 100}]},
+        {"Kind": "service-splitter", "Splits": [{"Service": "db", "Weight": 1}, {"Weight": 99}]},
+        {"Kind": "service-router", "Routes": [{"Destination": {"Service": "db"}}]},
     ],
 )
 async def test_leading_peers_to_another_service_needs_permission_for_it(entry: dict) -> None:
     server = await acl_server()
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True, token=ROOT)
     await server.policy("web", 'service "web" { policy = "write" } service "db" { policy = "read" }')
     await server.policy("db", 'service "db" { policy = "write" }')
 

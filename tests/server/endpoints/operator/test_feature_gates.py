@@ -6,6 +6,7 @@ from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import (
     FEATURES,
+    FULL_EXPORTS,
     IMPORTS_FOR_WRITERS,
     INHERIT_EXPOSED_PATHS,
     LOCALIZED_DNS,
@@ -36,6 +37,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
         INHERIT_EXPOSED_PATHS,
         LOCALIZED_DNS,
         NAMESPACES,
+        FULL_EXPORTS,
         IMPORTS_FOR_WRITERS,
         SHARED_EXPORTS,
         RESTRICT_PROXY_CODE,

@@ -1,0 +1,142 @@
+"""What mesh gateways, sidecars and peers learn about a service whose requests are relayed."""
+
+import pytest
+
+from mesh.envoy.policies.access import access_rules
+from mesh.envoy.translate import translate_snapshot
+from mesh.policies.authorization import Authorization, Rule
+from mesh.policies.revocation import may_revoke
+from mesh.snapshot.parts import HttpProxy
+from model.commands import CommandType, encode_command
+from model.feature_gates import FULL_EXPORTS
+from model.store.watches import Watch
+from model.structs.catalog import ServiceRef
+from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
+from server.leader.exports import exported_service
+from tests.mesh.snapshot.world import TAIL, TRUST, World, listener
+
+THEIRS = "99999999-2222-3333-4444-555555555555.consul"
+EAST = (("east", THEIRS),)
+SNI = f"web.default.default.east.external.{TRUST}"
+GATEWAY = f"spiffe://{TRUST}/gateway/mesh/dc/dc1"
+
+
+@pytest.fixture
+async def world() -> World:
+    """`web` is exported to east."""
+    world = World()
+    bundle = PeeringTrustBundle(trust_domain=THEIRS, peer_name="east", root_pems=["their root"])
+    await world.server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(Peering(id="1", name="east"))))
+    await world.server.raft.propose(encode_command(CommandType.PEERING_TRUST_BUNDLE, bundle))
+    await switch_gate(world, True)
+    await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    lines = [{"Name": "web", "Consumers": [{"Peer": "east"}]}]
+    await world.write(Kind="exported-services", Name="default", Services=lines)
+    return world
+
+
+async def switch_gate(world: World, enabled: bool) -> None:
+    await world.server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=enabled)
+
+
+async def route_to(world: World, **destination: object) -> None:
+    routes = [{"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": destination}]
+    await world.write(Kind="service-router", Name="web", Routes=routes)
+
+
+async def compose_gateway(world: World):
+    return await world.compose(await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443))
+
+
+async def list_callers(world: World, sidecar) -> tuple:
+    """Return the peers that may connect to a sidecar, and those whose requests may be relayed to it."""
+    authorization = (await world.compose(sidecar)).routes[0].authorization
+    return authorization.peers, authorization.relayed
+
+
+def offer(world: World):
+    rows = exported_service(world.server.store, ServiceRef("web"), "east", "dc1", TRUST, Watch())
+    return rows["web-sidecar-proxy"][0].service.connect.peer_meta
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"Kind": "service-router", "Routes": [{"Destination": {"Service": "admin"}}]},
+        {"Kind": "service-splitter", "Splits": [{"Service": "admin", "Weight": 50}, {"Weight": 50}]},
+        {"Kind": "service-splitter", "Splits": [{"Service": "admin", "Weight": 100}]},
+        {"Kind": "service-resolver", "Redirect": {"Service": "admin"}},
+    ],
+)
+async def test_without_the_gate_no_entry_leads_a_peer_to_another_service(world, entry) -> None:
+    web, admin = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
+    await world.write(Name="web", **entry)
+    assert any(await list_callers(world, admin))
+    await switch_gate(world, False)
+    assert await list_callers(world, admin) == ((), ())
+    assert await list_callers(world, web) == (EAST, ())
+    assert [endpoint.address for endpoint in (await compose_gateway(world)).endpoints[SNI]] == ["10.0.0.1"]
+    assert offer(world).spiffe_id[0].endswith("/svc/web")
+
+
+async def test_the_targets_of_a_router_are_reached_only_through_the_gateway(world) -> None:
+    web, admin = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, Service="admin")
+    assert [await list_callers(world, sidecar) for sidecar in (web, admin)] == [((), EAST)] * 2
+    gateway = await compose_gateway(world)
+    assert SNI not in gateway.endpoints
+    assert offer(world).spiffe_id == [GATEWAY]
+    problems: list[str] = []
+    translate_snapshot(gateway, problems.append)
+    assert not problems
+
+
+async def test_no_server_name_chooses_a_cluster_with_the_gateways_identity(world) -> None:
+    await world.sidecar("web")
+    await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, Service="admin", Mirrors=[{"Name": "audit"}])
+    with_tls = [cluster.name for cluster in (await compose_gateway(world)).clusters if cluster.tls]
+    assert len(with_tls) == 2
+    assert not any(name.islower() for name in with_tls)
+
+
+async def test_a_route_exports_no_service_of_another_namespace(world) -> None:
+    await world.create_namespaces("shop")
+    admin = await world.sidecar("shop/admin", "10.0.0.2")
+    await route_to(world, Service="admin", Namespace="shop")
+    cluster = f"Relay~admin.shop.dc1.internal.{TRUST}"
+    assert (await compose_gateway(world)).endpoints[cluster] == ()
+    assert await list_callers(world, admin) == ((), ())
+    lines = [{"Name": "*", "Namespace": "*", "Consumers": [{"Peer": "east"}]}]
+    await world.write(Kind="exported-services", Name="default", Services=lines)
+    assert (await compose_gateway(world)).endpoints[cluster]
+    assert await list_callers(world, admin) == (EAST, EAST)
+
+
+async def test_further_ports_are_passed_on_unread(world) -> None:
+    ports = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "metrics", "Port": 9090}]
+    web = await world.sidecar("web", LocalServicePorts=ports)
+    await route_to(world, NumRetries=1)
+    gateway = await compose_gateway(world)
+    chains = [chain for chain in listener(gateway, "default").chains if chain.server_names == (SNI,)]
+    assert [(isinstance(chain.proxy, HttpProxy), chain.protocols) for chain in chains] == [
+        (True, ()),
+        (False, ("lictor-port/metrics",)),
+    ]
+    assert gateway.endpoints[SNI] == gateway.endpoints[f"web.{TAIL}"]
+    assert await list_callers(world, web) == (EAST, EAST)
+    assert len(offer(world).ports) == 2
+
+
+@pytest.mark.parametrize("http", [True, False])
+def test_a_sidecar_that_knows_no_route_yet_refuses_the_gateway_if_it_has_rules_for_peers(http) -> None:
+    denial = Rule("web", source_peer="east", action="deny")
+    assert "relay" in access_rules(Authorization("admin", TRUST, (denial,)), http).policies
+    assert "relay" not in access_rules(Authorization("admin", TRUST), http).policies
+
+
+def test_denying_a_relayed_caller_is_a_revocation() -> None:
+    denial = Rule("web", source_peer="east", action="deny")
+    earlier = Authorization("admin", TRUST, relayed=EAST)
+    assert may_revoke(earlier, True, Authorization("admin", TRUST, (denial,), relayed=EAST), True)
+    assert may_revoke(earlier, True, Authorization("admin", TRUST), True)

@@ -1,0 +1,233 @@
+"""The routers and splitters of an exported service apply to each request of a peer; each side may be Consul."""
+
+import http.client
+import os
+import socket
+import ssl
+from contextlib import closing
+from typing import NamedTuple
+
+import pytest
+
+from mesh.naming import RELAYED_CALLER_HEADER
+from tests.support.mesh import Mesh, Service, answers, ask
+from tests.support.process import LICTOR, free_ports
+from tests.support.waiting import until
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, Lab, LabAgent, acl_settings, establish_peering
+
+PEERS = {"from-lictor": LICTOR} | ({"from-consul": os.environ["CONSUL"]} if os.environ.get("CONSUL") else {})
+EXPORTED = ("api", "mixed", "late")
+CLIENT_CERTIFICATE = "x-forwarded-client-cert"
+
+
+class Exporter(NamedTuple):
+    server: LabAgent
+    mesh: Mesh
+    services: dict[str, Service]
+    gateway_port: int
+
+
+def route(prefix, service, **destination):
+    return {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": {"Service": service, **destination}}
+
+
+def allow(name, **fields):
+    return {"Name": name, "Peer": "dc1", **(fields or {"Action": "allow"})}
+
+
+def start_gateway(mesh, kind, name, token=MANAGEMENT_TOKEN):
+    (port,) = free_ports(1)
+    mesh.agent.put("agent/service/register", {"Kind": kind, "Name": name, "Address": "127.0.0.1", "Port": port}, token)
+    mesh.envoy(name, f"-proxy-id={name}", f"-token={token}")
+    return port
+
+
+def export(server, *names):
+    lines = [{"Name": name, "Consumers": [{"Peer": "dc1"}]} for name in names]
+    server.write_entry("exported-services", "default", Services=lines)
+
+
+@pytest.fixture(scope="module", params=PEERS)
+def exporter(request, tmp_path_factory):
+    """Calls are denied by default. Only `api`, `mixed` and `late` are exported."""
+    with Lab(PEERS[request.param], tmp_path_factory.mktemp("exporter")) as lab:
+        server = lab.start_server(datacenter="far", acl=acl_settings())
+        server.json = server.call
+        server.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
+        routes = [route("/admin", "admin"), route("/old/", "admin", PrefixRewrite="/admin/"), route("/ext", "legacy")]
+        server.write_entry("service-router", "api", Routes=routes)
+        splits = [{"Service": name, "Weight": 50} for name in ("mixed", "admin")]
+        server.write_entry("service-splitter", "mixed", Splits=splits)
+        export(server, *EXPORTED)
+        for name in ("legacy", *EXPORTED):
+            server.write_entry("service-intentions", name, Sources=[allow("web")])
+        some_paths = [
+            {"Action": "deny", "HTTP": {"PathPrefix": "/admin/secret"}},
+            {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+        ]
+        sources = [allow("web", Permissions=some_paths), allow("root"), {"Name": "*", "Action": "deny"}]
+        server.write_entry("service-intentions", "admin", Sources=[*sources, {"Name": "local", "Action": "allow"}])
+        with Mesh(server, server.folder / "mesh") as mesh:
+            services = {name: mesh.service(name) for name in ("admin", *EXPORTED)}
+            legacy = services["legacy"] = Service("legacy")
+            mesh.callback(legacy.shutdown)
+            server.put("agent/service/register", {"Name": "legacy", "Port": legacy.server_port})
+            server.write_entry("terminating-gateway", "exit", Services=[{"Name": "legacy"}])
+            start_gateway(mesh, "terminating-gateway", "exit")
+            yield Exporter(server, mesh, services, start_gateway(mesh, "mesh-gateway", "edge"))
+
+
+@pytest.fixture(scope="module")
+def importer(program, exporter, tmp_path_factory):
+    with Lab(program, tmp_path_factory.mktemp("importer")) as lab:
+        server = lab.start_server()
+        establish_peering(server, exporter.server)
+        yield server
+    exporter.server.call("DELETE", "peering/dc1")
+    until(lambda: exporter.server.send("GET", "peering/dc1").status == 404)
+
+
+@pytest.fixture(scope="module")
+def ports(importer):
+    """The upstreams of the peer's service `web`, by name."""
+    ports = dict(zip(EXPORTED, free_ports(len(EXPORTED)), strict=True))
+    upstreams = [{"DestinationName": name, "DestinationPeer": "far", "LocalBindPort": ports[name]} for name in ports]
+    with Mesh(importer, importer.folder / "mesh") as mesh:
+        until(lambda: all(importer.get(f"health/connect/{name}?peer=far") for name in EXPORTED))
+        mesh.service("web", proxy={"Upstreams": upstreams})
+        yield ports
+
+
+@pytest.fixture
+def from_lictor(exporter):
+    if exporter.server.program != LabAgent.program:
+        pytest.skip("Consul differs")
+
+
+def call(port, path="/", **headers):
+    try:
+        return ask(port, path, **headers)
+    except OSError:
+        return 0, ""
+
+
+def call_as(server, name, folder, port, server_name, path="/", headers=None):
+    """Return the status of a request with the certificate of a service, as its own proxy could send it; 0 for none."""
+    leaf, pair = server.get(f"agent/connect/ca/leaf/{name}"), folder / f"{name}.pem"
+    pair.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.load_cert_chain(pair)
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        try:
+            plain = socket.create_connection(("127.0.0.1", port), timeout=30)
+            connection.sock = context.wrap_socket(plain, server_hostname=server_name)
+            connection.request("GET", path, headers=headers or {})
+            return connection.getresponse().status
+        except OSError:
+            return 0
+
+
+def trust_domain(server):
+    return server.get("connect/ca/roots")["TrustDomain"]
+
+
+def claim_to_be(importer, name):
+    """Return the headers by which a gateway would name a service of the peer."""
+    value = f'Hash=0;Cert="";URI=spiffe://{trust_domain(importer)}/ns/default/dc/dc1/svc/{name}'
+    return {RELAYED_CALLER_HEADER: value, CLIENT_CERTIFICATE: value}
+
+
+def test_each_request_follows_the_router(ports):
+    until(lambda: call(ports["api"], "/") == (200, "api"))
+    assert call(ports["api"], "/old/page") == (200, "admin")
+
+
+def test_each_request_follows_a_splitter_among_several_services(ports):
+    until(lambda: call(ports["mixed"])[0] == 200 and answers(ports["mixed"], 40).keys() == {"mixed", "admin"})
+
+
+def test_the_intentions_of_the_target_decide_about_the_rewritten_request(ports):
+    assert [call(ports["api"], path)[0] for path in ("/admin/secret", "/old/secret")] == [403, 403]
+
+
+def test_a_route_leads_through_a_terminating_gateway(from_lictor, ports):
+    until(lambda: call(ports["api"], "/ext") == (200, "legacy"))
+
+
+def test_the_service_finds_the_actual_caller_first(exporter, importer, ports):
+    forged = {CLIENT_CERTIFICATE: claim_to_be(importer, "root")[CLIENT_CERTIFICATE]}
+    assert call(ports["api"], "/admin", **forged) == (200, "admin")
+    headers = exporter.services["admin"].headers
+    uri = headers[CLIENT_CERTIFICATE].split(",")[0].rpartition("URI=")[2]
+    assert uri == f"spiffe://{trust_domain(importer)}/ns/default/dc/dc1/svc/web"
+    assert RELAYED_CALLER_HEADER not in headers
+
+
+def test_a_pooled_connection_follows_a_first_router(exporter, ports):
+    until(lambda: call(ports["late"], "/admin") == (200, "late"))
+    exporter.server.write_entry("service-router", "late", Routes=[route("/admin", "admin")])
+    try:
+        until(lambda: answers(ports["late"], 5, "/admin") == {"admin": 5})
+    finally:
+        exporter.server.call("DELETE", "config/service-router/late")
+    until(lambda: answers(ports["late"], 5, "/admin") == {"late": 5})
+
+
+@pytest.mark.usefixtures("ports")
+def test_no_caller_gains_rights_by_headers(exporter, importer, tmp_path):
+    far, gateway, domain = exporter.server, exporter.gateway_port, trust_domain(exporter.server)
+    relayed, direct = f"api.default.default.dc1.external.{domain}", f"admin.default.far.internal.{domain}"
+    assert call_as(importer, "root", tmp_path, gateway, relayed, "/admin/secret") == 200
+    assert call_as(far, "local", tmp_path, gateway, direct, "/admin/secret") == 200
+    claims = claim_to_be(importer, "root")
+    for headers in (claims, *({name: value} for name, value in claims.items())):
+        for server, name in (importer, "web"), (importer, "other"), (far, "other"), (far, "edge"):
+            for server_name in (relayed, direct, f"Relay~{direct}"):
+                status = call_as(server, name, tmp_path, gateway, server_name, "/admin/secret", headers)
+                assert status in (0, 403), (name, server_name, headers)
+
+
+@pytest.mark.usefixtures("ports")
+@pytest.mark.parametrize("service", ["api", "admin"])
+def test_a_peer_cannot_bypass_the_routes(exporter, importer, tmp_path, service):
+    server_name = f"{service}.default.far.internal.{trust_domain(exporter.server)}"
+    assert call_as(importer, "web", tmp_path, exporter.gateway_port, server_name) in (0, 403)
+
+
+@pytest.mark.usefixtures("from_lictor")
+def test_a_route_cannot_name_another_caller(exporter, importer, ports):
+    headers = {"Set": claim_to_be(importer, "root")}
+    exporter.server.write_entry("service-router", "late", Routes=[route("/admin", "admin", RequestHeaders=headers)])
+    try:
+        until(lambda: call(ports["late"], "/admin") == (200, "admin"))
+        assert call(ports["late"], "/admin/secret")[0] == 403
+        assert exporter.services["admin"].headers[CLIENT_CERTIFICATE].endswith("/svc/web")
+    finally:
+        exporter.server.call("DELETE", "config/service-router/late")
+
+
+@pytest.mark.usefixtures("ports")
+def test_a_gateway_without_permission_for_the_mesh_serves_no_routed_service(exporter, importer, tmp_path):
+    """It shares its agent with one that has the identity of gateways."""
+    reads = "".join(f'{kind}_prefix "" {{ policy = "read" }}\n' for kind in ("service", "node", "agent"))
+    token = exporter.server.create_token(reads + 'mesh = "read"\nservice "weak" { policy = "write" }')
+    domain, port = trust_domain(exporter.server), start_gateway(exporter.mesh, "mesh-gateway", "weak", token)
+    try:
+        if exporter.server.program == LabAgent.program:
+            until(
+                lambda: call_as(importer, "web", tmp_path, port, f"late.default.default.dc1.external.{domain}") == 200
+            )
+        assert call_as(importer, "web", tmp_path, port, f"api.default.default.dc1.external.{domain}") == 0
+    finally:
+        exporter.server.put("agent/service/deregister/weak")
+
+
+@pytest.mark.usefixtures("from_lictor")
+def test_a_wildcard_exports_a_name_that_has_only_a_splitter(exporter, importer):
+    exporter.server.write_entry("service-splitter", "virtual", Splits=[{"Service": "late", "Weight": 100}])
+    export(exporter.server, "*")
+    try:
+        until(lambda: importer.get("health/connect/virtual?peer=far"))
+    finally:
+        export(exporter.server, *EXPORTED)
