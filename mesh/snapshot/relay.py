@@ -15,6 +15,7 @@ from mesh.intentions import WILDCARD
 from mesh.naming import RELAYED_CALLER, RELAYED_CALLER_HEADER
 from mesh.peer_targets import find_relay_targets
 from mesh.policies.authorization import Authorization, Rule
+from mesh.proxy_code import code_of_proxy, is_marked
 from mesh.requests import HeaderChanges, HeaderMatch, Route, VirtualHost
 from mesh.snapshot.dependencies import Identity, PeerRoots
 from mesh.snapshot.draft import Draft
@@ -36,6 +37,9 @@ def compose_relay(
     service = ServiceRef(chain.service_name, stored(chain.namespace))
     consumers, known = consuming_peers(exports, service), draft.require(PeerRoots("", draft.datacenter)) or ()
     bundles = {item.peer: item for item in known if item.peer in consumers and item.trust_domain != trust_domain}
+    if is_marked(draft.service.proxy.config) and code_of_proxy(draft.service.proxy):
+        draft.add_problem(f"peers cannot call {service}: this gateway has code that was written without mesh:write")
+        return
     leaf = draft.require(Identity(draft.service.service, is_gateway=True))
     if leaf is None:
         draft.add_problem(f"peers cannot call {service}: to route its requests, a gateway's token needs mesh:write")

@@ -55,8 +55,8 @@ def translate_atom(authorization: Authorization, http: bool, atom: Atom) -> Form
             if attribute in keys.IDENTITY_KEYS:
                 domains = (domain for _, domain in authorization.relayed)
                 matching = (item for item in domains if any(matches_peer(attribute, value, item) for value in values))
-                is_direct = _match_identity(authorization, attribute, values)
-                return _or_relayed(authorization, http, is_direct, map(naming.trust_domain_pattern, matching))
+                has_value = _match_identity(authorization, attribute, values)
+                return _or_relayed(authorization, http, has_value, map(naming.trust_domain_pattern, matching))
             if attribute in keys.TOKEN_KEYS:
                 return _match_token(authorization, atom)
             return UNKNOWN if attribute == keys.PORT else any_of(Term(_matcher(atom, value)) for value in values)

@@ -196,7 +196,7 @@ def _select_trusted(bundles: list[PeeringTrustBundle], may_share: bool) -> list[
         sharing = by_domain.setdefault(bundle.trust_domain.lower(), [])
         if not sharing or (may_share and _find_newest_root(sharing[0]) in (bundle.root_pems or ())):
             sharing.append(bundle)
-    trusted = []
+    trusted: list[PeeringTrustBundle] = []
     for sharing in by_domain.values():
         common = [pem for pem in sharing[0].root_pems or () if all(pem in (item.root_pems or ()) for item in sharing)]
         trusted += (msgspec.structs.replace(bundle, root_pems=common) for bundle in sharing if common)

@@ -6,6 +6,7 @@ from mesh.envoy.policies.access import access_rules
 from mesh.envoy.translate import translate_snapshot
 from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.revocation import may_revoke
+from mesh.proxy_code import UNPRIVILEGED
 from mesh.snapshot.parts import HttpProxy
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
@@ -111,6 +112,15 @@ async def test_a_route_exports_no_service_of_another_namespace(world) -> None:
     await world.write(Kind="exported-services", Name="default", Services=lines)
     assert (await compose_gateway(world)).endpoints[cluster]
     assert await list_callers(world, admin) == (EAST, EAST)
+
+
+async def test_a_gateway_with_unprivileged_code_gets_no_identity(world) -> None:
+    await route_to(world, NumRetries=1)
+    proxy = {"Config": {UNPRIVILEGED: "true", "envoy_listener_tracing_json": "{}"}}
+    gateway = await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443, Proxy=proxy)
+    snapshot = await world.compose(gateway)
+    assert not snapshot.certificates
+    assert "without mesh:write" in snapshot.problems[0]
 
 
 async def test_further_ports_are_passed_on_unread(world) -> None:
