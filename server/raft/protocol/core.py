@@ -546,6 +546,7 @@ class Raft:
         if self._heartbeat_elapsed >= self.settings.heartbeat_ticks:
             self._heartbeat_elapsed = 0
             self._broadcast_heartbeat()
+            self._release_reads()  # The only voter needs no echo, and its learners may all be down.
 
     # Voting
 
