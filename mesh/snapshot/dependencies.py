@@ -746,13 +746,13 @@ class PeersServers(Dependency[tuple[tuple[str, tuple[Endpoint, ...]], ...]], fro
         return PeeringQuery(datacenter=self.datacenter)
 
     def extract(self, reply: IndexedPeerings) -> tuple[tuple[str, tuple[Endpoint, ...]], ...]:
-        result = []
-        for row in reply.peerings or ():
+        result = {}
+        for row in sorted(reply.peerings or (), key=lambda row: row.modify_index):  # The latest for a name counts.
             split = [address.rpartition(":") for address in row.peer_server_addresses or ()]
             endpoints = tuple(Endpoint(host.strip("[]"), int(port)) for host, _, port in split)
             if row.peer_server_name and endpoints:
-                result.append((row.peer_server_name, endpoints))
-        return tuple(sorted(result, key=lambda item: item[0]))
+                result[row.peer_server_name] = endpoints
+        return tuple(sorted(result.items()))
 
 
 class Datacenters(Dependency[tuple[str, ...]], frozen=True):

@@ -114,6 +114,9 @@ async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None
     await world.write(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
     found = (await world.compose(gateway)).endpoints
     assert found == {name: (Endpoint("10.0.0.1", 8503),), theirs: (Endpoint("2001:db8::1", 443),)}
+    again = Peering(id="2", name="east2", peer_server_name=theirs, peer_server_addresses=["10.0.0.5:443"])
+    await world.server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(peering=again)))
+    assert (await world.compose(gateway)).endpoints[theirs] == (Endpoint("10.0.0.5", 443),), "the later peering counts"
 
 
 async def _imported(
