@@ -4,6 +4,7 @@ One function finds the dependencies and combines their results, so a new input i
 needed, and nothing else has to change.
 """
 
+import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -171,6 +172,15 @@ def _access_log(draft: Draft, config: AccessLogsConfig) -> AccessLog | None:
         return None
     if config.type not in ("", "stdout", "stderr", "file"):
         draft.add_problem(f"the proxy's configuration: unknown access log type {config.type!r}, using stdout")
-    return AccessLog(
-        config.type or "stdout", config.path, config.json_format, config.text_format, not config.disable_listener_logs
-    )
+    fields = config.json_format
+    if fields and not _is_json_object(fields):
+        draft.add_problem("the proxy's configuration: AccessLogs.JSONFormat is not a JSON object, using the default")
+        fields = ""
+    return AccessLog(config.type or "stdout", config.path, fields, config.text_format, not config.disable_listener_logs)
+
+
+def _is_json_object(text: str) -> bool:
+    try:
+        return isinstance(json.loads(text), dict)
+    except (ValueError, RecursionError):
+        return False

@@ -11,10 +11,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from mesh import naming
+from mesh.chains import L7_PROTOCOLS
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
-from mesh.extensions.builtin import ASSIGNMENT, MAY_RESPOND, Lua, Patch, PropertyOverride, Wasm
+from mesh.extensions.builtin import ASSIGNMENT, Lua, Patch, PropertyOverride, Wasm
 from mesh.extensions.own import Jwt, PlainCallers
 from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import (
@@ -31,22 +32,25 @@ from mesh.extensions.rules import (
 )
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.requests import WeightedCluster
-from mesh.services.central_defaults import ENVOY_EXTENSIONS
+from mesh.services.central_defaults import ENVOY_EXTENSIONS, PORT_PROTOCOLS
 from mesh.snapshot.calls.requests import require_calls
-from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices, PluginModule
+from mesh.snapshot.dependencies import Defaults, EnabledFeatures, Endpoints, Entry, GatewayServices, PluginModule
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
+from mesh.snapshot.settings import Settings
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
+NARROW_EXTENSIONS = "narrow-extensions"
+_FOR_SIDECARS = (ExtAuthz, Lua, PropertyOverride, Wasm)
+
 
 def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
     """Add the extensions of a proxy; `main` is its draft, or that of its Pod, and has all clusters already."""
-    proxy = draft.service.proxy
-    for extension in proxy.envoy_extensions or ():
-        if draft.service.kind == CONNECT_PROXY or not _is_only_for_sidecars(draft, extension):
+    for extension in _list_own_extensions(draft):
+        if not _is_for_other_protocol(draft, extension):
             _add_extension(draft, extension, None, trust_domain, main)
     for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
         if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
@@ -64,20 +68,35 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
         _add_linked_functions(draft)
 
 
-def _is_only_for_sidecars(draft: Draft, extension: EnvoyExtension) -> bool:
-    """Return whether a gateway merely inherits a patch or a script from the global defaults.
+def _has_narrow_extensions(draft: Draft) -> bool:
+    """Return whether Consul's extensions apply only where they do in Consul, whose servers name no features."""
+    features = draft.require(EnabledFeatures(draft.datacenter))
+    return features is not None and (NARROW_EXTENSIONS in features or not features)
 
-    Earlier releases ran those scripts at gateways, so one stays if it may protect the services there.
-    """
-    if KINDS.get(extension.name) not in (Lua, PropertyOverride):
-        return False
+
+def _list_own_extensions(draft: Draft) -> list[EnvoyExtension]:
+    """Return the extensions of a proxy's registration and defaults, without the global ones that are for sidecars."""
+    extensions = list(draft.service.proxy.envoy_extensions or ())
+    if draft.service.kind == CONNECT_PROXY or not any(KINDS.get(item.name) in _FOR_SIDECARS for item in extensions):
+        return extensions
     defaults = draft.require(Entry(EntryKind.PROXY_DEFAULTS, "global", draft.datacenter))
-    if defaults is None or extension not in (defaults.envoy_extensions or ()):
+    if _has_narrow_extensions(draft) and defaults is not None:
+        for inherited in defaults.envoy_extensions or ():
+            if KINDS.get(inherited.name) in _FOR_SIDECARS and inherited in extensions:
+                extensions.remove(inherited)  # A second one is the gateway's own.
+    return extensions
+
+
+def _is_for_other_protocol(draft: Draft, extension: EnvoyExtension) -> bool:
+    """Return whether a sidecar skips a Wasm plugin, because its service does not have exactly that protocol."""
+    if KINDS.get(extension.name) is not Wasm or draft.service.kind != CONNECT_PROXY:
         return False
-    arguments = decode_arguments(extension)
-    script = arguments.script if isinstance(arguments, Lua) else ""
-    may_sanitize = "remove" in script or "replace" in script
-    return not (may_sanitize or MAY_RESPOND.search(script.encode(errors="replace")))
+    wanted, own = Settings(extension.arguments, "", lambda _: None).protocol, draft.settings.protocol
+    if wanted in (own, *draft.settings.section(PORT_PROTOCOLS).items().values()) or not _has_narrow_extensions(draft):
+        return False
+    if (wanted == "http") == (own in L7_PROTOCOLS):  # Its author probably expects it to apply.
+        draft.add_problem(f'extension {extension.name} is skipped: the protocol is "{own}", not "{wanted}"')
+    return True
 
 
 def _is_behind_gateway(draft: Draft, upstream: Upstream) -> bool:

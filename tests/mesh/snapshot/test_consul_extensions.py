@@ -6,7 +6,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.resource import CLUSTER, LISTENER
 from mesh.envoy.translate import translate_snapshot
-from mesh.snapshot.dependencies import QueryResult
+from mesh.snapshot.dependencies import EnabledFeatures, QueryResult
 from mesh.snapshot.settings import Settings
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.queries import PreparedQueryExecuteResponse
@@ -14,6 +14,31 @@ from tests.mesh.snapshot.world import TAIL, World, listener
 
 FUNCTION = {"Name": "builtin/aws/lambda", "Arguments": {"ARN": "arn:aws:lambda:eu-west-1:111111111111:function:f"}}
 DIRECT = {"TransparentProxy": {"DialedDirectly": True}}
+
+
+def plugin(protocol):
+    config = {"VmConfig": {"Code": {"Local": {"Filename": "/a.wasm"}}}}
+    arguments = {"Protocol": protocol, "ListenerType": "outbound", "PluginConfig": config}
+    return {"Name": "builtin/wasm", "Arguments": arguments}
+
+
+CLUSTERS = {"ResourceType": "cluster", "TrafficDirection": "outbound"}
+PATCH = {"ResourceFilter": CLUSTERS, "Op": "add", "Path": "/respect_dns_ttl", "Value": True}
+FOR_SIDECARS = [
+    {"Name": "builtin/lua", "Arguments": {"Listener": "outbound", "Script": "-- any"}},
+    {"Name": "builtin/ext-authz", "Arguments": {"Config": {"GrpcService": {"Target": {"URI": ":9191"}}}}},
+    {"Name": "builtin/property-override", "Arguments": {"Patches": [PATCH]}},
+    plugin("http"),
+]
+
+
+class GatedWorld(World):
+    """A world whose servers name the given features."""
+
+    features = frozenset()
+
+    async def answer(self, dependency):
+        return self.features if isinstance(dependency, EnabledFeatures) else await super().answer(dependency)
 
 
 def invokes_function(snapshot):
@@ -34,20 +59,44 @@ async def test_a_terminating_gateway_invokes_its_functions_in_place_of_the_calle
 
 
 @pytest.mark.parametrize(
-    ("kind", "name", "script", "applies"),
+    ("features", "count"), [(["localized-dns"], 4), (["narrow-extensions"], 0), pytest.param([], 0, id="consul")]
+)
+async def test_a_gateway_inherits_consuls_extensions_until_they_are_narrow(features, count):
+    world = GatedWorld()
+    world.features = frozenset(features)
+    await world.write(Kind="proxy-defaults", Name="global", EnvoyExtensions=FOR_SIDECARS)
+    gateway = await world.register("gw", "10.0.0.5", Service="gw", Kind="ingress-gateway", Port=8443)
+    assert len((await world.compose(gateway)).extensions) == count
+    await world.write(Kind="service-defaults", Name="gw", EnvoyExtensions=FOR_SIDECARS[:1])
+    assert len((await world.compose(gateway)).extensions) == count + 1
+
+
+@pytest.mark.parametrize(
+    ("own", "wanted", "applies", "is_reported"),
     [
-        ("proxy-defaults", "global", "-- adds a header", False),
-        ("proxy-defaults", "global", "request:respond()", True),
-        ("proxy-defaults", "global", "request:headers():remove('x-user')", True),
-        ("service-defaults", "gw", "-- adds a header", True),
+        ("http", "http", True, False),
+        ("grpc", "http", False, True),
+        ("", "tcp", False, True),
+        ("tcp", "http", False, False),
     ],
 )
-async def test_a_gateway_inherits_only_global_scripts_that_may_refuse_calls(kind, name, script, applies):
+async def test_a_narrow_plugin_needs_the_protocol_of_its_service(own, wanted, applies, is_reported):
+    world = GatedWorld()
+    await world.write(Kind="service-defaults", Name="web", Protocol=own, EnvoyExtensions=[plugin(wanted)])
+    web = await world.sidecar("web")
+    world.features = frozenset(["localized-dns"])
+    assert (await world.compose(web)).extensions
+    world.features = frozenset(["narrow-extensions"])
+    snapshot = await world.compose(web)
+    assert (bool(snapshot.extensions), bool(snapshot.problems)) == (applies, is_reported)
+
+
+@pytest.mark.parametrize("text", ["{", "[1]", "null"])
+async def test_an_unusable_log_format_leaves_the_listeners(text):
     world = World()
-    lua = {"Name": "builtin/lua", "Arguments": {"Listener": "outbound", "Script": script}}
-    await world.write(Kind=kind, Name=name, EnvoyExtensions=[lua])
-    gateway = await world.register("gw", "10.0.0.5", Service="gw", Kind="ingress-gateway", Port=8443)
-    assert bool((await world.compose(gateway)).extensions) == applies
+    snapshot = await world.compose(await world.sidecar("web", AccessLogs={"Enabled": True, "JSONFormat": text}))
+    assert "JSONFormat" in snapshot.problems[0]
+    assert translate_snapshot(snapshot, pytest.fail)[LISTENER]
 
 
 async def test_an_authorization_service_is_found_behind_a_redirect():
