@@ -3,6 +3,7 @@
 - A router's inverted comparison of a header needs the header in Consul. In Istio it also matches without it.
 - A gateway prefers the longest path in Consul. In the Gateway API the kind of match comes first.
 - A request that only lacks the token of a permission gets the default in Consul. In Istio another rule may allow it.
+- A claim that allows must be a string in Consul. In Istio it may be a list that contains the value.
 
 An entry has Consul's meaning, unless its metadata says otherwise. That survives older servers and Consul's snapshots.
 """
@@ -43,7 +44,9 @@ def depends_on_dialect(entry: Any) -> bool:
         return not has_kubernetes_dialect(entry)
     if isinstance(entry, ServiceIntentionsConfigEntry):
         followed = (permission for source in entry.sources or () for permission in (source.permissions or ())[:-1])
-        return any(permission.jwt for permission in followed) and not has_kubernetes_dialect(entry)
+        tokens = [entry.jwt, *(item.jwt for source in entry.sources or () for item in source.permissions or ())]
+        has_claims = any(provider.verify_claims for token in tokens if token for provider in token.providers or ())
+        return (has_claims or any(permission.jwt for permission in followed)) and not has_kubernetes_dialect(entry)
     if not isinstance(entry, ServiceRouterConfigEntry) or has_kubernetes_dialect(entry):
         return False
     matches = (route.match.http for route in entry.routes or () if route.match and route.match.http)

@@ -212,10 +212,14 @@ class Persistence(Part, frozen=True):
 
 
 class JwtRequirement(Part, frozen=True):
-    """A token that must come with a request: from a provider, with claims (path into the token, expected value)."""
+    """A token that must come with a request: from a provider, with claims (path into the token, expected value).
+
+    If it `is_exact`, a list that contains the value does not count, nor does a provider without an issuer.
+    """
 
     provider: str
     claims: tuple[tuple[tuple[str, ...], str], ...] = ()
+    is_exact: bool = False
 
 
 class UpstreamExtension(Part, frozen=True):

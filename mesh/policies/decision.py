@@ -10,6 +10,8 @@ The result is a formula over *atoms*, the simplest statements about a call. A `F
 true or false if that is known, else a term of its own, such as a matcher of Envoy.
 """
 
+import functools
+import json
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -281,7 +283,16 @@ class Evaluator(NamedTuple):
     def _has_token(self, accepted: Sequence[JwtRequirement], outer: Sequence[JwtRequirement] = ()) -> Formula:
         """Return whether a request has one of some tokens, if any, with the claims that `outer` adds to them."""
         return not accepted or any_of(
-            self.facts(JwtRequirement(own.provider, (*own.claims, *claims)))
+            self.facts(JwtRequirement(own.provider, (*own.claims, *claims), own.is_exact))
             for own in accepted
+            if not (own.is_exact and self._lacks_issuer(own.provider))
             for claims in [item.claims for item in outer if item.provider == own.provider] or [()]
         )
+
+    def _lacks_issuer(self, provider: str) -> bool:
+        return any(item.name == provider and not _has_issuer(item.definition) for item in self.authorization.providers)
+
+
+@functools.lru_cache(256)
+def _has_issuer(definition: str) -> bool:
+    return bool(definition and json.loads(definition).get("Issuer"))

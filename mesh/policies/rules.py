@@ -83,35 +83,39 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
             destination_ns=spelled(intention.destination_ns),
             action=intention.action,
             permissions=_permissions(intention),
-            jwt=jwt_requirements(intention.jwt),
+            jwt=jwt_requirements(intention.jwt, is_exact=not has_kubernetes_dialect(intention)),
         )
         for intention in ordered
     )
 
 
-def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
+def jwt_requirements(requirement: IntentionJWTRequirement | None, is_exact: bool = False) -> tuple[JwtRequirement, ...]:
     """Return the accepted tokens, one of which a request must have."""
     providers = (requirement.providers if requirement is not None else None) or ()
     return tuple(
         JwtRequirement(
-            provider.name, tuple((tuple(claim.path or ()), claim.value) for claim in provider.verify_claims or ())
+            provider.name,
+            tuple((tuple(claim.path or ()), claim.value) for claim in provider.verify_claims or ()),
+            is_exact,
         )
         for provider in providers
     )
 
 
 def _permissions(intention: Intention) -> tuple[Permission, ...]:
-    permissions = [_permission(permission) for permission in intention.permissions or ()]
+    is_consuls = not has_kubernetes_dialect(intention)
+    permissions = [_permission(permission, is_consuls) for permission in intention.permissions or ()]
     for position, permission in enumerate(permissions[:-1]):
-        if permission.jwt and not has_kubernetes_dialect(intention):
+        if permission.jwt and is_consuls:
             permissions[position] = msgspec.structs.replace(permission, is_final=True)
     return tuple(permissions)
 
 
-def _permission(permission: IntentionPermission) -> Permission:
+def _permission(permission: IntentionPermission, is_consuls: bool) -> Permission:
     http = permission.http
+    tokens = jwt_requirements(permission.jwt, is_exact=is_consuls and permission.action == "allow")
     if http is None:
-        return Permission(permission.action, jwt=jwt_requirements(permission.jwt))
+        return Permission(permission.action, jwt=tokens)
     headers = tuple(
         msgspec.structs.replace(header_match(header), contains=header.contains, ignores_case=header.ignore_case)
         for header in http.header or ()
@@ -126,7 +130,7 @@ def _permission(permission: IntentionPermission) -> Permission:
             # Leaving a header out neither gains an allowance nor escapes a denial.
             headers=require_presence(headers) if permission.action == "allow" else headers,
         ),
-        jwt_requirements(permission.jwt),
+        tokens,
     )
 
 

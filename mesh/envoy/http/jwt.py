@@ -42,6 +42,8 @@ CLAIM_HEADERS = (1, 25)
 _NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
 _KEYS_TIMEOUT = 15.0
 """Default seconds for fetching keys."""
+_MAX_CLOCK_SKEW = 60
+"""Seconds; Consul's proxies allow this much, whatever the provider says."""
 _ALLOW_INVALID = "allow_missing_or_failed"
 _PREFLIGHT = {
     "prefix": "/",
@@ -207,7 +209,7 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
         issuer=entry.issuer,
         audiences=entry.audiences,
         payload_in_metadata=_payload_key(entry.name),
-        clock_skew_seconds=entry.clock_skew_seconds,
+        clock_skew_seconds=min(entry.clock_skew_seconds, _MAX_CLOCK_SKEW),
         forward=entry.forward_token,
     )
     for location in entry.locations or ():
@@ -310,13 +312,15 @@ def match_token(provider: str) -> dict[str, Any]:
 
 
 def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
-    claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
+    claims = [_match_claim(requirement, path, value) for path, value in requirement.claims]
     return {"and_rules": {"rules": [match_token(requirement.provider), *claims]}}
 
 
-def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, Any]:
-    """Match a claim that is the string, or a list that contains it."""
-    text = {"string_match": {"exact": value}}
+def _match_claim(requirement: JwtRequirement, path: Sequence[str], value: str) -> dict[str, Any]:
+    """Match a claim that is the string, or, unless the requirement is exact, a list that contains it."""
+    provider, text = requirement.provider, {"string_match": {"exact": value}}
+    if requirement.is_exact:
+        return match_metadata(provider, path, text)
     forms = (text, {"list_match": {"one_of": text}})
     return {"or_rules": {"rules": [match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
 

@@ -1,0 +1,45 @@
+"""Lists as claims, and providers without an issuer, gain no allowance and escape no denial."""
+
+import pytest
+
+pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
+
+from mesh.dialects import DIALECT, KUBERNETES, with_kubernetes_dialect
+from mesh.envoy.policies.access import access_rules
+from tests.mesh.envoy.issuer import issuer
+from tests.mesh.snapshot.world import World
+
+TOKEN = {"Providers": [{"Name": "login", "VerifyClaims": [{"Path": ["role"], "Value": "admin"}]}]}
+
+
+async def write_permission(action, issuer_name, meta=None):
+    world = World()
+    world.default_allow = action == "deny"
+    await world.write(**{**issuer("login")[0], "Issuer": issuer_name})
+    await world.write(Kind="service-defaults", Name="web", Protocol="http")
+    permission = {"Action": action, "HTTP": {"PathPrefix": "/admin"}, "JWT": TOKEN}
+    sources = [{"Name": "client", "Permissions": [permission]}]
+    await world.write(Kind="service-intentions", Name="web", Sources=sources, Meta=meta)
+    return world
+
+
+@pytest.mark.parametrize(
+    ("action", "issuer_name", "meta", "matchers"),
+    [
+        ("allow", "login", None, ["string_match"]),
+        ("allow", "", None, []),
+        ("allow", "", {DIALECT: KUBERNETES}, ["string_match", "list_match"]),
+        ("deny", "", None, ["string_match", "list_match"]),
+    ],
+)
+async def test_only_consuls_allowances_are_exact(action, issuer_name, meta, matchers):
+    world = await write_permission(action, issuer_name, meta)
+    (table,) = (await world.compose(await world.sidecar("web"))).routes
+    text = str(access_rules(table.authorization, http=True))
+    assert ['"admin"' in text, "list_match" in text] == ["string_match" in matchers, "list_match" in matchers]
+
+
+async def test_translated_intentions_with_claims_get_the_dialect():
+    world = await write_permission("allow", "login")
+    entry, _ = world.server.store.config_entries.get("service-intentions", "web")
+    assert with_kubernetes_dialect(entry).meta == {DIALECT: KUBERNETES}
