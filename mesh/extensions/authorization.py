@@ -5,6 +5,8 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 
 from http import HTTPStatus
 
+from msgspec.structs import astuple
+
 from mesh.extensions.base import DIRECTIONS, Arguments
 from model.codec.wire import ReadableDuration, Wire
 from model.go.weak_decode import format_errors
@@ -70,6 +72,11 @@ class Pattern(Wire, frozen=True):
     safe_regex: str = ""
     suffix: str = ""
 
+    @property
+    def is_valid(self) -> bool:
+        """Whether it has exactly one comparison."""
+        return sum(map(bool, (self.contains, self.exact, self.prefix, self.safe_regex, self.suffix))) == 1
+
 
 class GrpcService(Wire, frozen=True):
     """An authorization service with gRPC."""
@@ -103,6 +110,12 @@ class HttpService(Wire, frozen=True):
     authorization_response: AuthorizationResponse = AuthorizationResponse()
     path_prefix: str = ""
     target: Target | None = None
+
+    @property
+    def patterns(self) -> list[Pattern]:
+        """All patterns for the headers of requests and responses."""
+        lists = (self.authorization_request.allowed_headers, *astuple(self.authorization_response))
+        return [pattern for patterns in lists for pattern in patterns or ()]
 
 
 class RequestBody(Wire, frozen=True):
@@ -160,6 +173,11 @@ class ExtAuthz(Arguments, frozen=True):
             inner = (service.target or Target()).problems() if service is not None else []
             if inner:
                 result.append(f"failed to validate Config.{name}: {format_errors(inner)}")
+        if config.http_service is not None and not all(item.is_valid for item in config.http_service.patterns):
+            result.append(
+                "failed to validate Config.HttpService: a pattern for headers needs exactly one of Contains, Exact, "
+                "Prefix, SafeRegex or Suffix"
+            )
         if config.status_on_error and config.status_on_error not in _STATUSES:
             result.append(
                 f"failed to validate Config.StatusOnError:status code {config.status_on_error} is not supported by "

@@ -10,8 +10,8 @@ DIRECTIONS = ("inbound", "outbound")
 class BackOff(Wire, frozen=True):
     """Pauses between attempts: by default from one second, up to ten times the base."""
 
-    base_interval: ReadableDuration = 0
-    max_interval: ReadableDuration = 0
+    base_interval: ReadableDuration | None = None
+    max_interval: ReadableDuration | None = None
 
 
 class RetryPolicy(Wire, frozen=True):

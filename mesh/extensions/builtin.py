@@ -6,13 +6,20 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 import re
 from typing import Any
 
-from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
+from mesh.extensions.base import DIRECTIONS, Arguments, BackOff
 from model.codec.wire import ReadableDuration, Wire
+from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ServiceRef
 
 MAY_RESPOND = re.compile(rb"respond|(?:require|dofile|\bload|loadfile|loadstring)\b")
 """Matches a script that responds, or that runs other code."""
+_INVALID_URI = re.compile(
+    r"[\x00-\x1f\x7f]"
+    r"|^(?![A-Za-z][A-Za-z0-9+.-]*:)[^/?#]*:"  # A colon before the path, but no scheme.
+    r"|^[^?]*%(?![0-9A-Fa-f]{2})"
+    r"|^[^/?#]*//(?:[^/?#]*@)?+[^/?#\[:]*+:\d*[^\d/?#]"  # A port that is no number.
+)
 
 
 class Lua(Arguments, frozen=True):
@@ -45,11 +52,23 @@ class WasmHttpUri(Wire, frozen=True):
     uri: str = ""
 
 
+class WasmRetryPolicy(Wire, frozen=True):
+    """The retries of a download. Its intervals stay undecoded, since `""` means the default and `"0s"` is invalid."""
+
+    num_retries: int = 0
+    retry_back_off: dict[str, Any] | None = None
+
+    @property
+    def back_off(self) -> BackOff:
+        """The intervals. Raises WeakError."""
+        return decode_ignoring_unknown(BackOff, {k: v for k, v in (self.retry_back_off or {}).items() if v != ""})
+
+
 class WasmRemote(Wire, frozen=True):
     """Code from elsewhere, with its checksum."""
 
     http_uri: WasmHttpUri = WasmHttpUri()
-    retry_policy: RetryPolicy = RetryPolicy()
+    retry_policy: WasmRetryPolicy = WasmRetryPolicy()
     sha256: str = ""
 
 
@@ -127,10 +146,14 @@ def _code_problems(code: WasmCode) -> list[str]:
         result.append("both Service and URI are required for Remote data sources")
     if not remote.sha256:
         result.append("SHA256 checksum is required for Remote data sources")
-    back_off = remote.retry_policy.retry_back_off
-    if back_off.base_interval < 0:
+    if _INVALID_URI.search(remote.http_uri.uri):
+        result.append(f'invalid HttpURI.URI: "{remote.http_uri.uri[:200]}" is not a URL')
+    if remote.retry_policy.num_retries < 0:
+        result.append("RetryPolicy.NumRetries must be greater than or equal to 0")
+    back_off = remote.retry_policy.back_off
+    if back_off.base_interval is not None and back_off.base_interval <= 0:
         result.append("RetryBackOff.BaseInterval must be greater than zero")
-    if back_off.max_interval and back_off.max_interval < back_off.base_interval:
+    if back_off.max_interval is not None and back_off.max_interval < (back_off.base_interval or 0):
         result.append("RetryBackOff.MaxInterval must be greater than or equal to RetryBackOff.BaseInterval")
     return result
 

@@ -352,8 +352,8 @@ def _remote_code(remote: WasmRemote, cluster: str) -> dict[str, Any]:
         "sha256": remote.sha256,
     }
     retry = remote.retry_policy
-    if retry.num_retries > 0 or retry.retry_back_off != BackOff():
-        code["retry_policy"] = retry_policy(RetryPolicy(max(retry.num_retries, 1), retry.retry_back_off))
+    if retry.num_retries > 0 or retry.back_off != BackOff():
+        code["retry_policy"] = retry_policy(RetryPolicy(max(retry.num_retries, 1), retry.back_off))
     return code
 
 

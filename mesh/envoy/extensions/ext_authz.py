@@ -92,7 +92,7 @@ def http_filter(config: ExtAuthzConfig, cluster: str) -> Message:
     if config.status_on_error:
         message.status_on_error.code = config.status_on_error
     body = config.with_request_body
-    if body is not None:
+    if body is not None and body.max_request_bytes:  # Envoy rejects a limit of 0.
         message.with_request_body.max_request_bytes = body.max_request_bytes
         message.with_request_body.allow_partial_message = body.allow_partial_message
         message.with_request_body.pack_as_bytes = body.pack_as_bytes

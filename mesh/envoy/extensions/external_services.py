@@ -59,7 +59,7 @@ def retry_policy(policy: RetryPolicy) -> dict[str, Any]:
     """Translate the retries of such calls."""
     # Envoy rejects a base below a millisecond, or above the maximum. Stored entries may have either.
     base = max((policy.retry_back_off.base_interval or SECOND) / SECOND, 0.001)
-    longest = max(policy.retry_back_off.max_interval / SECOND or 10 * base, base)
+    longest = max((policy.retry_back_off.max_interval or 0) / SECOND or 10 * base, base)
     return {
         "num_retries": {"value": policy.num_retries},
         "retry_back_off": {"base_interval": duration(base), "max_interval": duration(longest)},

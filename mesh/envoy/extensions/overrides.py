@@ -1,7 +1,7 @@
 """The extension `builtin/property-override`: sets and removes single fields of Envoy's resources."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, MutableSequence, Sequence
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
@@ -52,9 +52,12 @@ def apply_patch(patch: Patch, message: Message) -> None:
         message = inner
         message.SetInParent()
     _find_field(message, last)
+    value = patch.value
     message.ClearField(last)
+    if isinstance(value, list) and len(value) == 1 and not isinstance(getattr(message, last), MutableSequence):
+        value = value[0]  # This is how HCL represents a block.
     if patch.op == "add":
-        _merge_fields({last: patch.value}, message)
+        _merge_fields({last: value}, message)
 
 
 def _find_field(message: Message, name: str) -> Any:

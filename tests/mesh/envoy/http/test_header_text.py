@@ -12,6 +12,7 @@ from mesh.envoy.http.header_text import escape_header_value
         "a %REQ(:path?X-B):10% b",
         "%START_TIME(%s.%3f)%",
         '%UPSTREAM_METADATA(["a", "b"])%',
+        "%UPSTREAM_REMOTE_PORT% %RESPONSE_DURATION% %FILTER_STATE(a.b:PLAIN)%",
         "100%%",
     ],
 )

@@ -1,0 +1,110 @@
+"""Which extensions entries accept, which tokens satisfy an intention, and the variables in headers."""
+
+import time
+
+import pytest
+
+from tests.mesh.envoy.issuer import issuer
+from tests.support.mesh import Mesh, ask
+from tests.support.process import free_ports
+from tests.support.waiting import until
+from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
+from tests.system.drop_in.web_server import serve
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    server = shared_lab.start_server(acl=acl_settings(tokens={"default": MANAGEMENT_TOKEN}))
+    server.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
+    server.write_entry("service-intentions", "*", Sources=[{"Name": "*", "Action": "allow"}])
+    return server
+
+
+@pytest.fixture(scope="module")
+def mesh(server):
+    with Mesh(server, server.folder / "mesh") as mesh:
+        yield mesh
+
+
+@pytest.fixture(scope="module")
+def ports(mesh):
+    """The upstreams of `web`."""
+    ports = dict(zip(("vault", "checked"), free_ports(2), strict=True))
+    upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
+    mesh.service("web", proxy={"Upstreams": upstreams})
+    return ports
+
+
+def is_accepted(server, name, **arguments):
+    entry = {"Kind": "service-defaults", "Name": "unused", "EnvoyExtensions": [{"Name": name, "Arguments": arguments}]}
+    return server.send("PUT", "config", entry).status == 200
+
+
+@pytest.mark.parametrize(
+    ("uri", "retries", "is_valid"),
+    [
+        (
+            "https://user:a@files:8443/a%20b.wasm?c=100%",
+            {"RetryBackOff": {"BaseInterval": "", "MaxInterval": ""}},
+            True,
+        ),
+        ("files:8080/a.wasm", {"NumRetries": 0, "RetryBackOff": {"MaxInterval": "0s"}}, True),
+        ("http://[::1]:80/a:b", {}, True),
+        ("://files/a.wasm", {}, False),
+        ("https://files/100%", {}, False),
+        ("https://files:port/a.wasm", {}, False),
+        ("/a.wasm", {"NumRetries": -1}, False),
+        ("/a.wasm", {"RetryBackOff": {"BaseInterval": "0s"}}, False),
+        ("/a.wasm", {"RetryBackOff": {"BaseInterval": "soon"}}, False),
+        ("/a.wasm", {"RetryBackOff": {"BaseInterval": "1s", "MaxInterval": "0s"}}, False),
+    ],
+)
+def test_remote_wasm_code_is_validated(server, uri, retries, is_valid):
+    remote = {"HttpURI": {"Service": {"Name": "files"}, "URI": uri}, "SHA256": "0" * 64, "RetryPolicy": retries}
+    arguments = {
+        "Protocol": "http",
+        "ListenerType": "inbound",
+        "PluginConfig": {"VmConfig": {"Code": {"Remote": remote}}},
+    }
+    assert is_accepted(server, "builtin/wasm", **arguments) == is_valid
+
+
+def test_a_pattern_for_headers_needs_exactly_one_comparison(server):
+    def accepts(pattern):
+        service = {"Target": {"URI": ":9191"}, "AuthorizationResponse": {"AllowedClientHeaders": [pattern]}}
+        return is_accepted(server, "builtin/ext-authz", Config={"HttpService": service})
+
+    assert list(map(accepts, ({"Exact": "a"}, {}, {"Exact": "a", "Prefix": "b"}))) == [True, False, False]
+
+
+def test_the_value_of_a_patch_may_be_a_block(server):
+    clusters = {"ResourceType": "cluster", "TrafficDirection": "outbound"}
+    patch = {"ResourceFilter": clusters, "Op": "add", "Path": "/outlier_detection", "Value": [{"consecutive_5xx": 3}]}
+    assert is_accepted(server, "builtin/property-override", Patches=[patch])
+
+
+def test_a_token_needs_its_issuer_exact_claims_and_less_than_a_minute_of_skew(server, mesh, ports):
+    (login, sign), (anyone, sign_other) = issuer("login"), issuer("anyone")
+    server.put("config", {**login, "ClockSkewSeconds": 3600})
+    server.put("config", {**anyone, "Issuer": ""})
+    claims = [{"Path": ["role"], "Value": "admin"}]
+    providers = [{"Name": name, "VerifyClaims": claims} for name in ("login", "anyone")]
+    permission = {"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": {"Providers": providers}}
+    server.write_entry("service-intentions", "vault", Sources=[{"Name": "web", "Permissions": [permission]}])
+    mesh.service("vault")
+    until(lambda: ask(ports["vault"], authorization=sign(role="admin"))[0] == 200)
+    tokens = (sign(role=["admin"]), sign(role="admin", exp=time.time() - 300), sign_other(role="admin"))
+    assert [ask(ports["vault"], authorization=token)[0] for token in tokens] == [403, 403, 403]
+
+
+def test_an_empty_body_setting_and_variables_in_headers_are_accepted(server, mesh, ports):
+    changes = {"Set": {"x-attempt": "%UPSTREAM_REQUEST_ATTEMPT_COUNT%"}}
+    server.write_entry("service-router", "checked", Routes=[{"Destination": {"RequestHeaders": changes}}])
+    with serve() as authorizer:
+        target = {"URI": f"127.0.0.1:{authorizer.server_port}", "Timeout": "10s"}
+        config = {"HttpService": {"Target": target}, "WithRequestBody": {}}
+        extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": config}}
+        server.write_entry("service-defaults", "checked", Protocol="http", EnvoyExtensions=[extension])
+        service = mesh.service("checked")
+        until(lambda: ask(ports["checked"])[0] == 200 and service.headers.get("x-attempt") == "1")
+        assert authorizer.requests
