@@ -76,7 +76,7 @@ def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
         "RetryPolicy.NumRetries": retries.num_retries,
     }
     times = {
-        "CacheDuration": remote.cache_duration,
+        "CacheDuration": cache_duration(remote),
         "RetryPolicy.RetryPolicyBackOff.BaseInterval": backoff.base_interval,
         "RetryPolicy.RetryPolicyBackOff.MaxInterval": backoff.max_interval,
         "JWKSCluster.ConnectTimeout": cluster.connect_timeout,
@@ -103,6 +103,14 @@ def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
             f"Remote JWKS URI is invalid: {remote.uri} is not an address that begins with http:// or https://"
         )
     return count_problem(counts) or next(iter(problems), "")
+
+
+def cache_duration(keys: jwt.RemoteJWKS) -> int:
+    """Return the nanoseconds for which proxies keep keys; 0 for the default.
+
+    Consul takes that number for seconds, so entries that work there have values such as 300.
+    """
+    return keys.cache_duration * SECOND if keys.cache_duration < MILLISECOND else keys.cache_duration
 
 
 def is_http_url(text: str) -> bool:

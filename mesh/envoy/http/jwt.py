@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
-from mesh.entries.jwt_providers import DEFAULT_LOCATIONS
+from mesh.entries.jwt_providers import DEFAULT_LOCATIONS, cache_duration
 from mesh.envoy.http.matchers import header_matcher
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.policies.authorization import JwtProvider
@@ -248,7 +248,7 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
         }
     )
     if keys.cache_duration:
-        message.cache_duration.CopyFrom(duration(keys.cache_duration / SECOND))
+        message.cache_duration.CopyFrom(duration(cache_duration(keys) / SECOND))
     # Keys are fetched before the first request; the listener may open before they arrive.
     message.async_fetch.SetInParent()
     message.async_fetch.fast_listener = keys.fetch_asynchronously

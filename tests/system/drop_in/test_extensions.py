@@ -1,11 +1,12 @@
 """Which extensions entries accept, which tokens satisfy an intention, and the variables in headers."""
 
+import base64
 import time
 
 import pytest
 
 from tests.mesh.envoy.issuer import issuer
-from tests.support.mesh import Mesh, ask
+from tests.support.mesh import Mesh, Service, ask
 from tests.support.process import free_ports
 from tests.support.waiting import until
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, acl_settings
@@ -29,7 +30,7 @@ def mesh(server):
 @pytest.fixture(scope="module")
 def ports(mesh):
     """The upstreams of `web`."""
-    ports = dict(zip(("vault", "checked"), free_ports(2), strict=True))
+    ports = dict(zip(("vault", "checked", "cached"), free_ports(3), strict=True))
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
     mesh.service("web", proxy={"Upstreams": upstreams})
     return ports
@@ -95,6 +96,20 @@ def test_a_token_needs_its_issuer_exact_claims_and_less_than_a_minute_of_skew(se
     until(lambda: ask(ports["vault"], authorization=sign(role="admin"))[0] == 200)
     tokens = (sign(role=["admin"]), sign(role="admin", exp=time.time() - 300), sign_other(role="admin"))
     assert [ask(ports["vault"], authorization=token)[0] for token in tokens] == [403, 403, 403]
+
+
+def test_keys_may_be_cached_for_a_number_of_seconds(server, mesh, ports):
+    provider, sign = issuer("remote")
+    keys = base64.b64decode(provider["JSONWebKeySet"]["Local"]["JWKS"])
+    key_server = Service(keys.decode())
+    mesh.callback(key_server.shutdown)
+    remote = {"URI": f"http://127.0.0.1:{key_server.server_port}/keys", "CacheDuration": 300}
+    server.put("config", {**provider, "JSONWebKeySet": {"Remote": remote}})
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.write_entry("service-intentions", "cached", JWT={"Providers": [{"Name": "remote"}]}, Sources=sources)
+    mesh.service("cached")
+    until(lambda: ask(ports["cached"], authorization=sign())[0] == 200)
+    assert '"cache_duration": "300s"' in ask(mesh.admin["cached"], "/config_dump")[1]
 
 
 def test_an_empty_body_setting_and_variables_in_headers_are_accepted(server, mesh, ports):
