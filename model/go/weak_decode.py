@@ -23,6 +23,8 @@ W = TypeVar("W", bound=Wire)
 _LIMIT = 1 << 63
 _FLOAT_LIMIT = 3.4028234663852886e38
 """The largest number of single precision."""
+_RESTRICTIONS = frozenset(("Audiences", "BoundAudiences", "Hostnames", "Path"))
+"""Lists that admit more without entries. Here `""` is one entry, as in Consul; elsewhere it is none."""
 
 
 class WeakError(ValueError):
@@ -144,6 +146,8 @@ class _Decoder:
                 continue
             if item is None:
                 continue
+            if item == "" and field.name in _RESTRICTIONS and field.kind == list[str]:
+                item = [""]
             where = f"{path}.{field.name}" if path else field.name
             try:
                 if field.kind is int and field.attribute in UNSIGNED:
@@ -173,6 +177,8 @@ class _Decoder:
 
     def decode_list(self, kind: Any, item: Any, path: str) -> Any:
         items = item if isinstance(item, list) else [] if item == "" else [item]
+        if kind is str:
+            items = [] if item == {} else ["" if element is None else element for element in items]
         return [self.decode_value(kind, None, element, f"{path}[{number}]") for number, element in enumerate(items)]
 
     def decode_map(self, kind: Any, item: Any, path: str) -> Any:
@@ -244,7 +250,8 @@ def _decode_int(item: Any, path: str, unsigned: bool = False) -> int:
         return int(item)
     if isinstance(item, str):
         try:
-            number = int(item or "0", 0)
+            is_octal = item.startswith("0") and item.isdigit()
+            number = int(item or "0", 8 if is_octal else 0)
         except ValueError:
             raise _Mismatch(f"cannot parse '{path}' as {kind}: {_syntax_error(f'Parse{kind.title()}', item)}") from None
         if not minimum <= number < limit:

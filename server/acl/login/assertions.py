@@ -7,7 +7,7 @@ from model.filter import FilterError, compile_filter
 from model.parsers import hil
 from server.acl.login.binding import interpolate
 from server.acl.login.errors import InvalidRule, LoginRefused
-from server.acl.login.identity import Identity, Shape
+from server.acl.login.identity import Identity, JwtFields, Shape
 
 VARIABLES = ("node", "segment", "partition")
 """The variables of a request in assertions, as in `value.node_name == "${node}"`."""
@@ -26,17 +26,30 @@ def check_assertion(assertion: str, shape: Shape) -> None:
 def require_assertions(assertions: Iterable[str], identity: Identity, request: dict[str, str]) -> None:
     """Raise LoginRefused unless all assertions hold for an identity; `request` has the `VARIABLES`.
 
-    Node names ignore case, so an assertion may hold for the values as they are, or in lower case.
+    The variables are in lower case. A claim that spells the node's name as the request does may be so, too.
     """
     for name, value in request.items():
         if not _SAFE_VALUE.fullmatch(value):  # It would become a part of the filter.
             raise LoginRefused(f"invalid {name}: only letters, digits, dots, dashes and underscores are allowed")
-    spellings = request, {name: value.lower() for name, value in request.items()}
+    variables = {name: value.lower() for name, value in request.items()}
+    assert isinstance(identity.fields, JwtFields)
+    spellings = identity.fields, _lower_names(identity.fields, set(request.values()))
     for assertion in assertions:
         try:
-            filters = [compile_filter(interpolate(assertion, values), type(identity.fields)) for values in spellings]
-            is_true = any(matches(identity.fields) for matches in filters)
+            is_true = any(map(compile_filter(interpolate(assertion, variables), JwtFields), spellings))
         except (FilterError, hil.HilError) as error:
             raise LoginRefused(f"the assertion {assertion!r} cannot be evaluated: {error}") from None
         if not is_true:
             raise LoginRefused("the claims of the token do not match the request")
+
+
+def _lower_names(fields: JwtFields, names: set[str]) -> JwtFields:
+    """Return claims with those values in lower case that are among `names`."""
+
+    def lower(value: str) -> str:
+        return value.lower() if value in names else value
+
+    return JwtFields(
+        value={key: lower(value) for key, value in (fields.value or {}).items()},
+        list_={key: list(map(lower, values)) for key, values in (fields.list_ or {}).items()},
+    )

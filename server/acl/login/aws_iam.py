@@ -89,9 +89,7 @@ def parse_bearer_token(settings: AwsSettings, bearer_token: str) -> SignedReques
         settings, _parse_object(_decode_field(outer, "iam_request_headers"), "iam_request_headers")
     )
     url = _decode_field(outer, "iam_request_url").decode("utf-8", "replace")
-    signed = _signed_names(headers)
-    if settings.server_id and (headers.get(SERVER_ID_HEADER) != settings.server_id or SERVER_ID_HEADER not in signed):
-        raise LoginRefused("invalid token: header X-Consul-IAM-ServerID must be signed and have the expected value")
+    _check_signed(settings, headers)
     caller_request = _make_request(url, headers, body, settings.sts_endpoint, _STS_HOST, "iam_request_url")
     return SignedRequests(caller_request, _entity_request(settings, headers) if settings.details else None)
 
@@ -110,7 +108,7 @@ def _entity_request(settings: AwsSettings, headers: dict[str, str]) -> HttpReque
     expected["RoleName" if action == "GetRole" else "UserName"] = None
     _check_form(body, "entity request body", expected)
     inner = _parse_headers(settings, _parse_object(values["headers"].encode(), "entity request headers"))
-    _signed_names(inner)
+    _check_signed(settings, inner)
     return _make_request(values["url"], inner, body, settings.iam_endpoint, _IAM_HOST, "entity request URL")
 
 
@@ -170,13 +168,15 @@ def _parse_headers(settings: AwsSettings, raw_headers: dict[str, Any]) -> dict[s
     return headers
 
 
-def _signed_names(headers: dict[str, str]) -> frozenset[str]:
-    """Return the names of the headers that the signature covers."""
+def _check_signed(settings: AwsSettings, headers: dict[str, str]) -> None:
+    """Raise LoginRefused unless a request has a signature, which covers the server ID if the settings have one."""
     scheme, _, parameters = headers.get("authorization", "").partition(" ")
     parts = dict(part.strip().partition("=")[::2] for part in parameters.split(","))
     if scheme != "AWS4-HMAC-SHA256" or not parts.get("Signature"):
         raise LoginRefused("invalid token: the request has no AWS signature, version 4")
-    return frozenset(parts.get("SignedHeaders", "").lower().split(";"))
+    signed = parts.get("SignedHeaders", "").lower().split(";")
+    if settings.server_id and (headers.get(SERVER_ID_HEADER) != settings.server_id or SERVER_ID_HEADER not in signed):
+        raise LoginRefused("invalid token: header X-Consul-IAM-ServerID must be signed and have the expected value")
 
 
 def _make_request(

@@ -10,6 +10,7 @@ from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import FilterError, compile_filter
 from model.parsers import hil
+from model.parsers.hil_expressions import Evaluator
 from model.structs.acl import ACLBindingRule
 from server.acl.login.errors import InvalidRule, LoginRefused
 from server.acl.login.identity import Identity, Shape
@@ -27,6 +28,8 @@ _NAMES = {
     POLICY: _POLICY_NAME,
     TEMPLATED_POLICY: _POLICY_NAME,
 }
+_MAX_INTERPOLATED = 1 << 17
+"""Maximum length of a template's result, which may be an assertion or contain whole claims."""
 PLACEHOLDER = "fake"
 """The value of all variables while a rule is validated."""
 
@@ -99,7 +102,8 @@ def compute_bindings(rules: Iterable[ACLBindingRule], identity: Identity) -> lis
         except hil.HilError as error:  # The auth method has changed since the rule was written.
             raise LoginRefused(f'cannot compute "{rule.bind_type}" bind name for bind target: {error}') from None
         if not _is_valid(rule.bind_type, name):
-            raise LoginRefused(f'computed "{rule.bind_type}" bind name for bind target is invalid: "{name}"')
+            shown = name[: MAX_NAME + 1]
+            raise LoginRefused(f'computed "{rule.bind_type}" bind name for bind target is invalid: "{shown}"')
         if rule.bind_type == TEMPLATED_POLICY:
             try:
                 check_variable(TEMPLATES[name], variable, "BindVars.Name")
@@ -128,20 +132,30 @@ def compile_selector(selector: str, fields: type[Wire]) -> Callable[[Any], bool]
     return compile_filter(selector, fields)
 
 
-def interpolate(bind_name: str, variables: dict[str, str]) -> str:
-    """Return a bind name with its variables replaced. Raises HilError."""
-    parts = []
-    for piece in hil.parse_template(bind_name):
-        if isinstance(piece, hil.Literal):
-            parts.append(piece.text)
-        elif piece.is_call:
+def interpolate(template: str, variables: dict[str, str]) -> str:
+    """Return a bind name or an assertion with its expressions evaluated. Raises HilError."""
+    if "${" not in template:
+        return template
+    try:
+        return Evaluator(template, variables, {}, _MAX_INTERPOLATED).evaluate()
+    except hil.HilError:
+        _check_names(template, variables)
+        raise
+
+
+def _check_names(template: str, variables: dict[str, str]) -> None:
+    """Raise HilError with Consul's text for the common mistakes: a missing brace, or an unknown name."""
+    try:
+        pieces = hil.parse_template(template)
+    except hil.HilError:
+        if "}" in template.rpartition("${")[2]:  # It has operators or literals.
+            return
+        raise
+    for piece in pieces:
+        if isinstance(piece, hil.Expression) and piece.is_call:
             raise hil.HilError(f"1:{piece.column}: unknown function called: {piece.name}")
-        elif piece.name not in variables:
+        if isinstance(piece, hil.Expression) and piece.name not in variables:
             raise hil.HilError(f"1:{piece.column}: unknown variable accessed: {piece.name}")
-        else:
-            # One character over the limit is enough to detect that the result is too long.
-            parts.append(variables[piece.name][: MAX_NAME + 1])
-    return "".join(parts)
 
 
 def _is_valid(kind: str, name: str) -> bool:

@@ -235,9 +235,7 @@ def _time_claim(claims: dict[str, Any], name: str) -> int:
 
 
 def _audiences(claims: dict[str, Any]) -> list[str]:
-    value = claims.get("aud")
-    if value is None:
-        return []
+    value = claims.get("aud", [])
     names = value if isinstance(value, list) else [value]
     if not all(isinstance(name, str) for name in names):
         raise LoginRefused(

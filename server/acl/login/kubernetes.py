@@ -152,7 +152,7 @@ def to_identity(service_account: ServiceAccount, response: HttpResponse) -> Iden
     metadata = _parse_document(response, "annotation lookup failed").get("metadata")
     annotations = metadata.get("annotations") if isinstance(metadata, dict) else None
     name = annotations.get(NAME_ANNOTATION) if isinstance(annotations, dict) else None
-    if isinstance(name, str) and name:
+    if isinstance(name, str):
         service_account = ServiceAccount(service_account.namespace, name, service_account.uid)
     values = (service_account.namespace, service_account.name, service_account.uid)
     names = ("namespace", "name", "uid")

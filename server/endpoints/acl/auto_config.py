@@ -41,7 +41,7 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         raise RpcError("rpc: the request names no node")
     if args.partition not in ("", DEFAULT_PARTITION):
         raise RpcError("partitions belong to Consul Enterprise")
-    request = {"node": args.node, "segment": args.segment, "partition": args.partition}
+    request = {"node": args.node, "segment": args.segment, "partition": DEFAULT_PARTITION}
     try:
         identity = await context.credentials.verify(offer.method, args.jwt)
         require_assertions(offer.assertions, identity, request)

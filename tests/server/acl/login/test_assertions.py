@@ -29,3 +29,11 @@ def test_a_node_name_matches_as_it_is_and_in_lower_case(claim: str) -> None:
 def test_a_request_cannot_inject_into_the_filter() -> None:
     with pytest.raises(LoginRefused, match="invalid node"):
         require_assertions(MATCHING, WEB, request('x" or value.node_name != "'))
+
+
+def test_capitals_do_not_evade_an_assertion_that_excludes_nodes() -> None:
+    identity = Identity(JwtFields(list_={"excluded": ["vault"]}), {})
+    assertions = ['"${node}" not in list.excluded']
+    require_assertions(assertions, identity, request("Web"))
+    with pytest.raises(LoginRefused, match="do not match"):
+        require_assertions(assertions, identity, request("Vault"))

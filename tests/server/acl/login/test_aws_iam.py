@@ -139,6 +139,14 @@ def test_more_headers_can_be_allowed() -> None:
     assert dict(found.caller.headers)["x-extra"] == "1"
 
 
+def test_the_entity_request_needs_the_server_id_too() -> None:
+    config = {"ServerIDHeaderValue": "consul.example", "EnableIAMEntityDetails": True}
+    named = {**HEADERS, "X-Consul-Iam-Serverid": ["consul.example"]}
+    assert "X-Consul-IAM-ServerID" in refusal(bearer(headers=named | ENTITY), **config)
+    entity = ENTITY | {"X-Consul-Iam-Getentity-Headers": [json.dumps(named)]}
+    assert aws_iam.parse_bearer_token(settings(**config), bearer(headers=named | entity)).entity
+
+
 def test_the_server_id_must_be_present_and_signed() -> None:
     named = {**HEADERS, "X-Consul-Iam-Serverid": ["consul.example"]}
     assert aws_iam.parse_bearer_token(settings(ServerIDHeaderValue="consul.example"), bearer(headers=named))

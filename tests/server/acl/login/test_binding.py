@@ -106,7 +106,7 @@ def rule(name: str = "web", kind: str = "service", selector: str = "", variable:
             'Invalid Binding Rule: invalid BindName: parse error at 1:13: expected "}" but found end of string',
         ),
         (rule("a-${lower(3)}"), "Invalid Binding Rule: invalid BindName: 1:5: unknown function called: lower"),
-        (rule("${1 + 1}"), "Invalid Binding Rule: invalid BindName: parse error at 1:3: invalid expression"),
+        (rule("${1 / 0}"), "Invalid Binding Rule: invalid BindName: 1:7: division by zero"),
         (
             rule(selector="value.name="),
             'invalid Binding Rule: Selector is invalid: 1:11 (10): no match found, expected: "!=", ".", "==", "[", '

@@ -1,0 +1,55 @@
+"""What auth methods, binding rules and `auto_config` admit."""
+
+import json
+import uuid
+
+import jwt
+import pytest
+
+from tests.server.acl.login.tokens import pem, rsa_key, usual
+from tests.system.drop_in.lab import acl_settings
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server(acl=acl_settings())
+
+
+def log_in(server, claims, bind_name="web", **config):
+    """Return the service that a new auth method binds a JWT to, or the status of its refusal."""
+    name = str(uuid.uuid4())
+    config |= {"JWTValidationPubKeys": [pem(rsa_key())], "ClaimMappings": {"app": "app", "team": "team"}}
+    server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": config})
+    server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": bind_name})
+    credential = jwt.api_jws.encode(json.dumps(usual(aud=None) | claims).encode(), rsa_key(), "RS256")
+    response = server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": credential}, "")
+    if response.status != 200:
+        return response.status
+    return json.loads(response.text)["ServiceIdentities"][0]["ServiceName"]
+
+
+@pytest.mark.parametrize(("audiences", "expected"), [("", 500), ([None], 500), ([], "web"), ({}, "web")])
+def test_an_empty_string_is_an_audience_that_a_jwt_must_have(server, audiences, expected):
+    assert log_in(server, {}, BoundAudiences=audiences) == expected
+
+
+def test_an_audience_of_null_is_refused(server):
+    assert log_in(server, {"aud": None}) == 500
+
+
+def test_a_leeway_may_have_a_leading_zero(server):
+    assert log_in(server, {}, ClockSkewLeeway="010") == "web"
+
+
+@pytest.mark.parametrize(("claims", "expected"), [({"app": "Web"}, "web"), ({"app": "web", "team": "a"}, "a-web")])
+def test_a_bind_name_may_have_conditions(server, claims, expected):
+    assert log_in(server, claims, '${value.team != "" ? "${value.team}-" : ""}${value.app}') == expected
+
+
+def test_an_empty_string_is_an_entry_of_the_lists_that_restrict_a_mesh_jwt(server):
+    server.write_entry("jwt-provider", "corp", JSONWebKeySet={"Local": {"JWKS": "e30="}}, Audiences="")
+    assert server.get("config/jwt-provider/corp")["Audiences"] == [""]
+    providers = [{"Name": "corp", "VerifyClaims": [{"Path": "", "Value": "a"}]}]
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.write_entry("service-intentions", "db", Sources=sources, JWT={"Providers": providers})
+    assert server.get("config/service-intentions/db")["JWT"]["Providers"][0]["VerifyClaims"][0]["Path"] == [""]
