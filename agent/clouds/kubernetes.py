@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 from agent.clouds.api_requests import request_json
 from agent.clouds.errors import CloudError
 from kubernetes_controller.client.kubeconfig import Access, AccessError, read_kubeconfig, read_service_account
-from model.go.booleans import TRUE
+from model.go.booleans import parse_boolean
 from model.go.errors import format_address, go_text
 
 PORT_ANNOTATION = "consul.hashicorp.com/auto-join-port"
@@ -27,7 +27,7 @@ def find(settings: Mapping[str, str], env: Mapping[str, str]) -> list[str]:
     url = f"{access.url}/api/v1/namespaces/{namespace}/pods"
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     response = request_json(f"{url}?{urlencode(query)}" if query else url, headers, tls=access.tls)
-    host_network = settings.get("host_network", "").lower() in TRUE
+    host_network = parse_boolean(settings.get("host_network", "")) is True
     pods = response.get("items")
     join_addresses = (
         [_join_address(pod, host_network) for pod in pods if isinstance(pod, dict)] if isinstance(pods, list) else []

@@ -4,7 +4,7 @@ from typing import Any
 
 from agent.config.keys import FLAGS
 from agent.config.settings import ConfigError
-from model.go.booleans import FALSE, TRUE
+from model.go.booleans import parse_boolean
 from model.suggestion import suggest
 
 _SYNONYMS = {"check-output-max-size": "check_output_max_size"}
@@ -25,7 +25,7 @@ def parse_flags(argv: list[str]) -> tuple[dict[str, Any], list[tuple[str, str]],
         name, has_value, value = word.lstrip("-").partition("=")
         name = _SYNONYMS.get(name, name)
         if name == "dev":
-            dev = not has_value or parse_boolean(name, value)
+            dev = not has_value or _boolean_flag(name, value)
             continue
         kind = "text" if name in ("config-file", "config-dir", "config-format") else FLAGS.get(name, ("", ""))[1]
         if not kind:
@@ -51,7 +51,7 @@ def _set_flag(settings: dict[str, Any], name: str, kind: str, value: str) -> Non
     key = FLAGS[name][0]
     parsed: Any = value
     if kind == "bool":
-        parsed = parse_boolean(name, value)
+        parsed = _boolean_flag(name, value)
     elif kind == "int":
         try:
             parsed = int(value)
@@ -73,9 +73,7 @@ def _set_flag(settings: dict[str, Any], name: str, kind: str, value: str) -> Non
     target[last] = parsed
 
 
-def parse_boolean(name: str, value: str) -> bool:
-    if value.lower() in TRUE:
-        return True
-    if value.lower() in FALSE:
-        return False
-    raise ConfigError(f'invalid boolean value "{value}" for -{name}: parse error')
+def _boolean_flag(name: str, value: str) -> bool:
+    if (parsed := parse_boolean(value)) is None:
+        raise ConfigError(f'invalid boolean value "{value}" for -{name}: parse error')
+    return parsed

@@ -10,7 +10,7 @@ from typing import Any
 from kubernetes_controller.annotation_names import IGNORE, PREFIX
 from kubernetes_controller.client.objects import Service
 from mesh.documents.consul import GROUP
-from model.go.booleans import TRUE
+from model.go.booleans import parse_boolean
 
 ROUTE = "serving.knative.dev/route"
 REVISION = "serving.knative.dev/revision"
@@ -24,7 +24,7 @@ def is_exposed_route(service: Service) -> bool:
     """Return whether a Service stands for a route of Knative that asks to be in the catalog."""
     labels = service.metadata.labels
     is_route = ROUTE in labels and REVISION not in labels and labels.get(IGNORE) != "true"
-    return is_route and service.metadata.annotations.get(f"{PREFIX}service-sync", "").lower() in TRUE
+    return is_route and parse_boolean(service.metadata.annotations.get(f"{PREFIX}service-sync", "")) is True
 
 
 def route_documents(services: Iterable[Service], written: Container[tuple[str, ...]]) -> Iterator[dict[str, Any]]:

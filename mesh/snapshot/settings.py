@@ -12,6 +12,7 @@ from mesh import telemetry_socket
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.ranges import MAX_MILLISECONDS
 from mesh.services.pod_addresses import POD_ADDRESS
+from model.go.booleans import parse_boolean
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_unspecified
 from model.structs.catalog import NodeService
@@ -105,8 +106,8 @@ class Settings:
     def flag(self, name: str, default: bool = False) -> bool:
         """Return a boolean, `default` when it is not set."""
         value = self._values.get(_normalize_key(name), default)
-        if isinstance(value, str) and value.lower() in ("true", "t", "1", "false", "f", "0"):
-            return value.lower() in ("true", "t", "1")
+        if isinstance(value, str) and (parsed := parse_boolean(value)) is not None:
+            return parsed
         if isinstance(value, bool | int | float):
             return bool(value)
         self._report_invalid(name, "true or false")

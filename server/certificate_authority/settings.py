@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from model.errors import RpcError
+from model.go.booleans import parse_boolean
 from model.go.durations import HOUR, MINUTE, DurationError, format_duration, parse_duration
 
 MAX_DURATION = (1 << 63) - 1
@@ -83,7 +84,7 @@ def parse_config(config: Mapping[str, Any] | None) -> Settings:
 
 
 def _is_true(value: Any) -> bool:
-    return value.lower() in ("1", "t", "true") if isinstance(value, str) else bool(value)
+    return bool(parse_boolean(value) if isinstance(value, str) else value)
 
 
 def _parse_int(name: str, value: Any) -> int:

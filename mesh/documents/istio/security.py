@@ -19,7 +19,7 @@ from mesh.extensions.rules import PLAIN_CALLERS_EXTENSION
 from mesh.policies import conditions as keys
 from mesh.policies.index import admits_plain_callers
 from mesh.policies.selection import PERMISSIVE
-from model.go.booleans import TRUE
+from model.go.booleans import parse_boolean
 from model.structs.catalog import EnvoyExtension
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.workload_policy import PolicyAuthorization, PolicyMutualTLS, PolicyRule, WorkloadPolicyConfigEntry
@@ -66,7 +66,7 @@ class AuthorizationPolicy(NamedTuple):
 
 
 def _parse_authorization(document: Document, fallback: Fallback[AuthorizationPolicy]) -> AuthorizationPolicy:
-    is_dry_run = str(document.annotations.get(DRY_RUN)).lower() in TRUE
+    is_dry_run = parse_boolean(str(document.annotations.get(DRY_RUN))) is True
     if is_dry_run or (isinstance(raw := document.fields.peek("spec"), dict) and raw.get("action") == "AUDIT"):
         fallback = Fallback(document)  # It decides nothing, so nothing needs to take its place.
     fallback.set(AuthorizationPolicy(), "the policy denies all calls")

@@ -12,7 +12,7 @@ from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_he
 from agent.http.row_responses import BLOCKS, respond_with_rows
 from model.catalog_rows import is_passing, matches_tags
 from model.errors import PermissionDenied
-from model.go.booleans import FALSE, TRUE
+from model.go.booleans import parse_boolean
 from model.go.json import encode_json
 from model.kinds import ServiceKind
 from model.structs.catalog import (
@@ -231,7 +231,7 @@ def _health_service(request: ApiRequest, connect: bool, ingress: bool = False) -
     if not ingress and (group := request.param("sameness-group") or request.param("sg")):
         if args.peer_name:
             raise HttpError(400, "Cannot specify both a peer and a sameness group")
-        only_passing = request.has("passing") and request.param("passing").lower() not in FALSE
+        only_passing = request.has("passing") and parse_boolean(request.param("passing")) is not False
         args = msgspec.structs.replace(args, sameness_group=group, only_passing=only_passing)
     streaming = bool(args.min_query_index) or request.wants_cached
     streaming = streaming and not (args.source.node or ingress or args.merge_central_config)
@@ -263,9 +263,9 @@ def _compose_instances(
     only_passing = False
     if request.has("passing"):
         value = request.param("passing")
-        if not value or value.lower() in TRUE:
+        if not value or parse_boolean(value):
             only_passing = True
-        elif value.lower() not in FALSE:
+        elif parse_boolean(value) is None:
             raise HttpError(400, "Invalid value for ?passing", meta_headers(reply, request))
     instances = reply.nodes or []
     if only_passing:
