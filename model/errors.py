@@ -93,6 +93,10 @@ class BootstrapNotAllowed(KnownError):
     TEXT = "ACL bootstrap no longer allowed"
 
 
+class LoginsDisabled(KnownError):
+    TEXT = "Token replication is required for auth methods to function"
+
+
 class InvalidLogin(KnownError):
     TEXT = "Invalid Login request"
 
@@ -231,6 +235,10 @@ class SamenessGroupNotFound(KnownError):
 
 class ConnectDisabled(KnownError):
     TEXT = "Connect must be enabled in order to use this endpoint"
+
+
+class CaNotReady(KnownError):
+    TEXT = "CA has not finished initializing"
 
 
 class TrafficStatsDisabled(KnownError):

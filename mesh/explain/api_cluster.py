@@ -15,6 +15,7 @@ from mesh.explain.traffic import MINUTES, add_recent_calls, select_pairs
 from model.codec.wire import OWN_NAMESPACE, Wire, fields_of
 from model.errors import (
     ACLNotFound,
+    CaNotReady,
     ClusterUnavailable,
     ConnectDisabled,
     InvalidNamespace,
@@ -37,7 +38,10 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 T = TypeVar("T")
 W = TypeVar("W", bound=Wire)
-_CLUSTER_ERRORS = (ClusterUnavailable, NotReadyForConsistentReads, RateLimited, TooManyReads, ConnectDisabled)
+_CLUSTER_ERRORS = (
+    *(ClusterUnavailable, NotReadyForConsistentReads, RateLimited, TooManyReads),
+    *(ConnectDisabled, CaNotReady),
+)
 """Cluster-level errors, which are unrelated to the requested data."""
 _VALIDATING_PATHS = ("/v1/discovery-chain/", "/v1/peering/")
 """Paths that respond with an error where configuration is invalid."""

@@ -273,7 +273,8 @@ def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, bod
     if kind != "service":
         return
     # Permission to read a service includes its intentions; permission to write them must be explicit.
-    granted = _LEVELS.get(intentions.lower()) if intentions else min(level, Level.READ)
+    implied = min(level, Level.READ) if policy.islower() else Level.DENY  # As in Consul.
+    granted = _LEVELS.get(intentions.lower()) if intentions else implied
     if granted is None or granted is Level.LIST:
         raise RulesError(f"Invalid {where} intentions policy: {_format_rule(kind, label, policy, intentions)}")
     _add_grant(getattr(rules.named["intention"], "prefix" if suffix else "exact"), label, granted)

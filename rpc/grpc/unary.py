@@ -9,6 +9,7 @@ from model.errors import (
     ACLDisabled,
     ACLNotFound,
     ConnectDisabled,
+    LoginsDisabled,
     NoLeader,
     NoPathToDatacenter,
     PermissionDenied,
@@ -22,6 +23,7 @@ from rpc.grpc.status import CallError, Code
 
 _CODES = (
     (ACLDisabled, Code.FAILED_PRECONDITION),
+    (LoginsDisabled, Code.FAILED_PRECONDITION),
     (ConnectDisabled, Code.FAILED_PRECONDITION),
     (ACLNotFound, Code.UNAUTHENTICATED),
     (PermissionDenied, Code.PERMISSION_DENIED),

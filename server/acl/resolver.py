@@ -31,6 +31,8 @@ _MAX_CACHED_POLICIES = 512
 
 MANAGEMENT_SECRET_KEY = "server-management-token"
 """The system metadata key of the secret for the servers' own calls."""
+FORMER_SECRET_KEY = "former-server-management-token"
+"""The key of the secret before that one, followed by a space and its expiry in nanoseconds since the epoch."""
 MANAGEMENT = in_every_namespace(parse_rules(MANAGEMENT_RULES), Level.WRITE)
 
 _NOT_BOOTSTRAPPED = "ACL system must be bootstrapped before making any requests that require authorization: "
@@ -156,6 +158,8 @@ class Resolver:
             row, authorizer = cached
             if acl.tokens.get(authorizer.accessor) is row and not (row and is_expired(row, self._now())):
                 return authorizer
+        if self._is_former_management_secret(secret):
+            return self._management
         if self._is_remote(secret):
             assert self.remote_tokens is not None
             return self.remote_tokens.authorizer(secret)
@@ -165,6 +169,10 @@ class Resolver:
             self._authorizers.clear()
         self._authorizers[secret] = (acl.tokens.get(token.accessor_id), authorizer)
         return authorizer
+
+    def _is_former_management_secret(self, secret: str) -> bool:
+        former, _, expiry = self._store().metadata.value(FORMER_SECRET_KEY).partition(" ")
+        return bool(former) and secret == former and self._now() < int(expiry)
 
     def expire(self) -> Iterator[None]:
         """Drop the authorizers of deleted tokens, one in each step."""
@@ -191,6 +199,8 @@ class Resolver:
             return False
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
+            return False
+        if self._is_former_management_secret(secret):
             return False
         token = store.acl.tokens_by_secret.first(secret or ANONYMOUS_SECRET)
         # Once replication is turned off, its copies would outlive their originals.
@@ -247,7 +257,7 @@ class Resolver:
         """Return whether a token's permissions hold until a row changes, rather than until an expiration time."""
         if not self.settings.enabled:
             return True
-        if self._is_remote(secret):
+        if self._is_remote(secret) or self._is_former_management_secret(secret):
             return False
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         return token is None or token.expiration_time is None

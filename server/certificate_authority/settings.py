@@ -38,8 +38,9 @@ class Settings(NamedTuple):
 
 
 def normalize_keys(config: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return settings with normalized keys: in lower case, without underscores."""
-    return {key.lower().replace("_", ""): value for key, value in (config or {}).items()}
+    """Return settings with their keys in lower case, without underscores. Of two spellings, the API's wins."""
+    settings = sorted((config or {}).items(), key=lambda setting: "_" not in setting[0])
+    return {key.lower().replace("_", ""): value for key, value in settings}
 
 
 def parse_config(config: Mapping[str, Any] | None) -> Settings:

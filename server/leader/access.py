@@ -10,6 +10,7 @@ from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.hashes import policy_hash, token_hash
 from model.acl.identities import ANONYMOUS_ID, BUILTIN_POLICIES, management_token
 from model.commands import CommandType
+from model.go.durations import MINUTE
 from model.go.time import GoTime
 from model.structs.acl import (
     ACLPolicyBatchSetRequest,
@@ -19,7 +20,7 @@ from model.structs.acl import (
     ACLTokenBootstrapRequest,
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
-from server.acl.resolver import MANAGEMENT_SECRET_KEY
+from server.acl.resolver import FORMER_SECRET_KEY, MANAGEMENT_SECRET_KEY
 from server.query.context import Context
 from server.query.writes import propose
 
@@ -27,16 +28,16 @@ log = logging.getLogger("lictor.leader")
 
 _BATCH = 256
 """Expired tokens per command."""
+FORMER_SECRET_TTL = 15 * MINUTE
+"""Nanoseconds for which the servers' replaced secret stays valid: their blocking queries and queued reports have it."""
 
 
 async def create_builtins(context: Context) -> None:
-    """Create the built-in policies and tokens that are missing. Raises RpcError, RaftError."""
+    """Replace the servers' secret, and create missing built-in policies and tokens. Raises RpcError, RaftError."""
     settings = context.acl.settings
     if not settings.enabled:
         return
-    if not context.fsm.store.metadata.value(MANAGEMENT_SECRET_KEY):
-        entry = SystemMetadataEntry(key=MANAGEMENT_SECRET_KEY, value=context.uuid())
-        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+    await _replace_management_secret(context)
     if context.acl.is_secondary:
         return  # Policies and tokens come from the primary datacenter.
     acl = context.fsm.store.acl
@@ -67,6 +68,16 @@ async def create_builtins(context: Context) -> None:
         )
         anonymous = msgspec.structs.replace(anonymous, hash=token_hash(anonymous))
         await propose(context, CommandType.ACL_TOKEN, ACLTokenBatchSetRequest(tokens=[anonymous]))
+
+
+async def _replace_management_secret(context: Context) -> None:
+    """Give the servers a new secret, so that the one in an earlier snapshot expires."""
+    values = {MANAGEMENT_SECRET_KEY: context.uuid()}
+    if former := context.fsm.store.metadata.value(MANAGEMENT_SECRET_KEY):
+        values = {FORMER_SECRET_KEY: f"{former} {context.now_nanoseconds() + FORMER_SECRET_TTL}", **values}
+    for key, value in values.items():
+        entry = SystemMetadataEntry(key=key, value=value)
+        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
 
 
 async def remove_expired_tokens(context: Context) -> None:

@@ -64,8 +64,9 @@ def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) 
     rows, index = context.fsm.store.acl.all_roles(watch, call.namespace)
     roles = sorted(readable_rows(call, rows), key=lambda role: (role.namespace, AclName(role.name)))
     is_filtered = len(roles) < len(rows)
-    if args.policy:
-        roles = [role for role in roles if has_link(role.policies, args.policy)]
+    if args.policy:  # The stored rows also have the links to deleted policies.
+        stored = context.fsm.store.acl.roles
+        roles = [role for role in roles if has_link((stored.get(role.id) or role).policies, args.policy)]
     return ACLRoleListResponse(roles=roles or None, index=index, results_filtered_by_acls=is_filtered)
 
 

@@ -110,16 +110,17 @@ def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None
         if identifier:
             check_uuid(identifier, "token")
     check_name(args.auth_method_namespace)
-    rows, index = context.fsm.store.acl.all_tokens(watch, call.namespace)
+    acl = context.fsm.store.acl
+    rows, index = acl.all_tokens(watch, call.namespace)
     tokens = readable_rows(call, rows)
     now = context.now_nanoseconds()
-    matches = [
+    matches = [  # The stored rows also have the links to deleted policies and roles.
         token
         for token in tokens
         if not is_expired(token, now)
         and (args.include_local if token.local else args.include_global)
-        and (not args.policy or has_link(token.policies, args.policy))
-        and (not args.role or has_link(token.roles, args.role))
+        and (not args.policy or has_link((acl.tokens.get(token.accessor_id) or token).policies, args.policy))
+        and (not args.role or has_link((acl.tokens.get(token.accessor_id) or token).roles, args.role))
         and (not args.service_name or _has_service_identity(token, args.service_name))
         and (not args.auth_method or _is_of_method(token, args))
     ]

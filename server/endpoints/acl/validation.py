@@ -10,7 +10,7 @@ from model.acl.authorizer import Access
 from model.acl.identities import RESERVED_PREFIX
 from model.acl.templates import TEMPLATES, check_namespace
 from model.budget import charge
-from model.errors import ACLDisabled, ACLNotFound, RpcError
+from model.errors import ACLDisabled, ACLNotFound, LoginsDisabled, RpcError
 from model.go.text import go_quote
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored
 from model.store.tables import SecondaryIndex, Table
@@ -91,7 +91,7 @@ def check_logins_enabled(context: Context) -> None:
     """Raise RpcError while access control or logins are disabled: the tokens of logins link to replicated roles."""
     check_enabled(context)
     if context.acl.is_secondary and not context.acl.settings.token_replication:
-        raise RpcError("Token replication is required for auth methods to function")
+        raise LoginsDisabled()
 
 
 def check_policy_name(name: str) -> None:

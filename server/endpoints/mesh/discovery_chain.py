@@ -4,7 +4,7 @@ import msgspec
 
 from mesh.chains import Overrides, compile_chain
 from mesh.sameness import find_default_group
-from model.errors import ConnectDisabled, RpcError
+from model.errors import CaNotReady, ConnectDisabled, RpcError
 from model.kinds import EntryKind
 from model.namespaces import Stored
 from model.store.watches import Watch
@@ -27,7 +27,7 @@ def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> D
         raise RpcError("Must provide service name")
     trust_domain = context.ca.trust_domain
     if not trust_domain:
-        raise ConnectDisabled()
+        raise CaNotReady() if context.connect_enabled else ConnectDisabled()
     entries, visited = store.config_entries, set[Stored]()
     lookup = restore_dialects(store, entries.lookup(watch, visited))
     overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)

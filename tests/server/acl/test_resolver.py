@@ -9,7 +9,7 @@ from agent.config.settings import AclConfig, AclTokens
 from agent.security.access import TokenAccess, recovery_identities
 from agent.security.tokens import AgentTokens
 from model.acl.authorizer import Access, Resource
-from model.errors import NoServers, RpcError
+from model.errors import ACLNotFound, NoServers, RpcError
 from model.structs.acl import (
     ACLLink,
     ACLNodeIdentity,
@@ -22,6 +22,7 @@ from model.structs.acl import (
 from server.acl.remote import CALL_GRACE, UNKNOWN_TTL, RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.acl.settings import AclSettings
+from server.leader.access import create_builtins
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.support.waiting import until_async
@@ -158,13 +159,22 @@ async def test_recovery_and_server_tokens_resolve_without_being_stored() -> None
     assert recovery_identities(tokens, "node1") == {}
 
 
+async def test_the_servers_secret_expires_after_the_next_election() -> None:
+    server = await acl_server()
+    former = server.store.metadata.value(MANAGEMENT_SECRET_KEY)
+    await create_builtins(server)
+    assert may(server, former, "acl", "write") and not server.acl.never_expires(former)
+    server.now += 16 * 60
+    with pytest.raises(ACLNotFound):
+        server.acl.authorizer(former)
+    assert may(server, server.store.metadata.value(MANAGEMENT_SECRET_KEY), "acl", "write")
+
+
 async def test_the_first_leader_writes_the_builtin_rows_once() -> None:
     server = await acl_server()
-    before = (server.raft.index, server.store.metadata.value(MANAGEMENT_SECRET_KEY))
-    from server.leader.access import create_builtins
-
+    before = server.store.acl.tokens.rows(), server.store.acl.policies.rows()
     await create_builtins(server)
-    assert (server.raft.index, server.store.metadata.value(MANAGEMENT_SECRET_KEY)) == before
+    assert (server.store.acl.tokens.rows(), server.store.acl.policies.rows()) == before
     assert server.acl.ready
     off = AclServer(enabled=False)
     await create_builtins(off)

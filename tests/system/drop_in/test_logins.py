@@ -1,4 +1,4 @@
-"""What auth methods, binding rules and `auto_config` admit."""
+"""What auth methods, binding rules and unusual policies admit."""
 
 import json
 import uuid
@@ -53,3 +53,18 @@ def test_an_empty_string_is_an_entry_of_the_lists_that_restrict_a_mesh_jwt(serve
     sources = [{"Name": "web", "Action": "allow"}]
     server.write_entry("service-intentions", "db", Sources=sources, JWT={"Providers": providers})
     assert server.get("config/service-intentions/db")["JWT"]["Providers"][0]["VerifyClaims"][0]["Path"] == [""]
+
+
+def test_a_level_with_capitals_does_not_include_intentions(server):
+    questions = [{"Resource": resource, "Segment": "a", "Access": "read"} for resource in ("service", "intention")]
+    token = server.create_token('service "a" { policy = "WRITE" }')
+    assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
+
+
+def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
+    policy = server.put("acl/policy", {"Name": "gone"})["ID"]
+    token = server.put("acl/token", {"Policies": [{"ID": policy}]})
+    role = server.put("acl/role", {"Name": "orphan", "Policies": [{"ID": policy}]})
+    server.call("DELETE", f"acl/policy/{policy}")
+    assert [row["AccessorID"] for row in server.get(f"acl/tokens?policy={policy}")] == [token["AccessorID"]]
+    assert [row["ID"] for row in server.get(f"acl/roles?policy={policy}")] == [role["ID"]]

@@ -64,6 +64,10 @@ def check_ca(configuration: dict[str, Any]) -> Iterator[Finding]:
             "get new certificates automatically."
         )
         yield Finding(MUST, "connect.ca_provider", f"lictor does not support the provider {provider}", advice)
+    for key in configuration.get("Config") or ():
+        if "_" in key and key not in ("auth_method", "cluster_id", "test_state"):
+            advice = "Remove it with `consul connect ca set-config`, or spell it as the API does."
+            yield Finding(DIFFERS, f"connect.ca_config.{key}", "Consul ignores it, but lictor does not", advice)
     method = normalize_keys(configuration.get("Config")).get("authmethod")  # Settings from files keep their spelling.
     kind = normalize_keys(method).get("type") if isinstance(method, dict) else None
     if provider == "vault" and kind in _VAULT_CLOUD_AUTH:

@@ -29,7 +29,7 @@ from mesh.policies.selection import Policies, select, workload_of
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
-from model.errors import AccessDenied, PermissionDenied
+from model.errors import AccessDenied, CaNotReady, PermissionDenied
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.json import encode_json, to_json
 from model.load import USAGE
@@ -67,6 +67,12 @@ def shown_roots(reply: IndexedCARoots) -> dict[str, Any]:
     }
 
 
+def _require_ca(reply: IndexedCARoots) -> None:
+    """Raise RpcError until there is a CA. The RPC itself succeeds, so that agents can wait for the first root."""
+    if not reply.trust_domain:
+        raise CaNotReady()
+
+
 @route(
     "GET",
     "/v1/connect/ca/roots",
@@ -81,6 +87,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
     if request.param("pem") not in ("", *BOOLEANS):
         raise HttpError(400, "The 'pem' query parameter must be a boolean value")
     reply = await request.call("ConnectCA.Roots", DCSpecificRequest(**request.query_options()))
+    _require_ca(reply)
     if request.param("pem") in TRUE:
         pem = "".join("".join((root.root_cert, *(root.intermediate_certs or ()))) for root in reply.roots or ())
         headers = meta_headers(reply, request)
@@ -92,6 +99,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
 async def agent_roots(request: ApiRequest) -> ApiResponse:
     """The root certificates, from this agent's cache."""
     reply = await request.cached_call("ConnectCA.Roots", DCSpecificRequest(**request.query_options()), always=True)
+    _require_ca(reply)
     headers = meta_headers(reply, request, consistency=False)
     return ApiResponse(encode_json(shown_roots(reply), request.pretty), 200, JSON, headers)
 
