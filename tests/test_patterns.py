@@ -17,7 +17,7 @@ REVIEWED = {
     ("agent/cli/commands/cluster/config_file.py", "key"),
     ("agent/cli/commands/cluster/host.py", "suffix"),
     ("agent/cli/hidden_results.py", "pattern"),
-    ("agent/clouds/aws_account.py", "name"),
+    ("http_client/clouds/aws_account.py", "name"),
     ("agent/http/routing.py", "prefixes"),
     ("kubernetes_controller/peering/plan.py", "pattern"),
     ("model/errors.py", "classes"),

@@ -1,7 +1,5 @@
-"""Requests to cloud providers: the addresses of machines to join and the agent's own identity.
+"""Finds the addresses of machines to join at cloud providers, with the credentials of `http_client.clouds`.
 
-api_requests    a bounded HTTP request
-auto_join       `provider=…` of retry_join: selects the provider and its settings
-aws, azure, gce, kubernetes                 find the machines or pods that the settings select
-aws_account, azure_account, google_account  credentials, as the providers' own tools find them
+auto_join                    `provider=…` of retry_join: selects the provider and its settings
+aws, azure, gce, kubernetes  find the machines or pods that the settings select
 """

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from agent.clouds.errors import CloudError
+from http_client.clouds.errors import CloudError
 
 log = logging.getLogger("lictor.agent")
 

@@ -7,9 +7,15 @@ from typing import Any
 from urllib.parse import urlencode
 from xml.etree import ElementTree
 
-from agent.clouds.api_requests import check_endpoint, send_request
-from agent.clouds.aws_account import FORM, fetch_instance_metadata, find_credentials, find_region, validate_credentials
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import check_endpoint, send_request
+from http_client.clouds.aws_account import (
+    FORM,
+    fetch_instance_metadata,
+    find_credentials,
+    find_region,
+    validate_credentials,
+)
+from http_client.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, CredentialScope, sign_request
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from agent.clouds.api_requests import request_json
-from agent.clouds.azure_account import request_token, select_cloud
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import request_json
+from http_client.clouds.azure_account import request_token, select_cloud
+from http_client.clouds.errors import CloudError
 
 log = logging.getLogger("lictor.agent")
 

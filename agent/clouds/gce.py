@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from agent.clouds.api_requests import request_json
-from agent.clouds.errors import CloudError
-from agent.clouds.google_account import find_project, request_token
+from http_client.clouds.api_requests import request_json
+from http_client.clouds.errors import CloudError
+from http_client.clouds.google_account import find_project, request_token
 from model.go.regexp import RegexpError, compile_regexp
 
 API = "https://compute.googleapis.com/compute/v1/"

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from agent.clouds.api_requests import request_json
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import request_json
+from http_client.clouds.errors import CloudError
 from kubernetes_controller.client.kubeconfig import Access, AccessError, read_kubeconfig, read_service_account
 from model.go.booleans import parse_boolean
 from model.go.errors import format_address, go_text

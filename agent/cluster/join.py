@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from agent.clouds import auto_join
 from agent.clouds.auto_join import is_provider_query
-from agent.clouds.errors import CloudError
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import Config
 from eventloop.threads import run_detached
@@ -17,6 +16,7 @@ from gossip.addresses import split_target
 from gossip.consul import parse_server
 from gossip.core import Member, Status
 from gossip.driver import JoinError
+from http_client.clouds.errors import CloudError
 from model.go.errors import format_address
 from rpc.gateways import ANY_SERVER
 

@@ -5,11 +5,11 @@ import ipaddress
 import socket
 
 from agent.clouds.auto_join import is_provider_query, parse_query
-from agent.clouds.errors import CloudError
 from agent.config import interfaces
 from agent.config.interfaces import InterfaceAddress
 from agent.config.settings import ConfigError
 from agent.config.template import is_template, render
+from http_client.clouds.errors import CloudError
 from model.go.errors import format_address
 from model.go.template import TemplateError
 

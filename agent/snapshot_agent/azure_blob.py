@@ -12,10 +12,10 @@ from email.utils import formatdate
 from typing import BinaryIO, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
-from agent.clouds.api_requests import check_endpoint
-from agent.clouds.azure_account import request_token, select_cloud
-from agent.clouds.errors import CloudError
 from agent.snapshot_agent.buckets import MAX_PAGES, TokenCache, parse_xml, read_parts, send_to_store
+from http_client.clouds.api_requests import check_endpoint
+from http_client.clouds.azure_account import request_token, select_cloud
+from http_client.clouds.errors import CloudError
 from model.go.json import decode_base64
 
 API_VERSION = "2019-07-07"

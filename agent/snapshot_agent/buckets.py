@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import BinaryIO, Protocol
 from xml.etree import ElementTree
 
-from agent.clouds.api_requests import exchange
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import exchange
+from http_client.clouds.errors import CloudError
 from http_client.request import Request
 from http_client.response import Head
 

@@ -21,7 +21,6 @@ from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.snapshots.encryption import parse_recipients
 from agent.cli.snapshots.files import download, encrypted_for
-from agent.clouds.errors import CloudError
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.snapshot_agent.login import Login, LoginClient
 from agent.snapshot_agent.schedule import Outcome, Schedule, join_problems
@@ -40,6 +39,7 @@ from eventloop.tasks import Tasks, run_until_signal
 from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
+from http_client.clouds.errors import CloudError
 from kv.client import Lock, LockError
 from model.go.durations import SECOND
 from model.go.errors import go_text

@@ -10,10 +10,10 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from agent.clouds.api_requests import check_endpoint
-from agent.clouds.errors import CloudError
-from agent.clouds.google_account import request_token
 from agent.snapshot_agent.buckets import MAX_PAGES, TokenCache, send_to_store
+from http_client.clouds.api_requests import check_endpoint
+from http_client.clouds.errors import CloudError
+from http_client.clouds.google_account import request_token
 
 API = "https://storage.googleapis.com"
 """CLOUDSDK_API_ENDPOINT_OVERRIDES_STORAGE overrides it, as for gcloud; so does STORAGE_EMULATOR_HOST, as for Google's

@@ -14,10 +14,10 @@ from typing import BinaryIO, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 from xml.sax.saxutils import escape
 
-from agent.clouds.api_requests import check_endpoint
-from agent.clouds.aws_account import assume_role, find_credentials, find_region, validate_credentials
-from agent.clouds.errors import CloudError
 from agent.snapshot_agent.buckets import MAX_PAGES, parse_xml, read_parts, send_to_store
+from http_client.clouds.api_requests import check_endpoint
+from http_client.clouds.aws_account import assume_role, find_credentials, find_region, validate_credentials
+from http_client.clouds.errors import CloudError
 from http_client.response import Head
 from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, CredentialScope, sign_request

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from agent.cli.snapshots.files import CHUNK_SIZE, open_private
-from agent.clouds.api_requests import ErrorResponse
-from agent.clouds.errors import CloudError
 from agent.snapshot_agent.azure_blob import AzureContainer
 from agent.snapshot_agent.buckets import Bucket
 from agent.snapshot_agent.google_storage import GoogleBucket
 from agent.snapshot_agent.s3 import S3Bucket
 from agent.snapshot_agent.settings import AwsStorage, AzureBlobStorage, Destination, GoogleStorage
+from http_client.clouds.api_requests import ErrorResponse
+from http_client.clouds.errors import CloudError
 from model.durable_files import sync_directory
 from model.go.errors import go_text
 from model.operating_system import sync_file

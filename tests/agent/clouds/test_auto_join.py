@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from agent.clouds.auto_join import find_addresses, is_provider_query, parse_query
-from agent.clouds.errors import CloudError
 from agent.cluster.join import Plan, join_pool
 from gossip.driver import JoinError
+from http_client.clouds.errors import CloudError
 from tests.agent.clouds.fake_cloud import Cloud
 
 

@@ -10,10 +10,11 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from agent.clouds import api_requests, aws, aws_account, google_account
+from agent.clouds import aws
 from agent.clouds.auto_join import find_addresses
-from agent.clouds.aws_account import find_credentials
-from agent.clouds.errors import CloudError
+from http_client.clouds import api_requests, aws_account, google_account
+from http_client.clouds.aws_account import find_credentials
+from http_client.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
 from tests.agent.clouds.fake_cloud import Cloud
 

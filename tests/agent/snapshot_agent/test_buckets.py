@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from agent.clouds.errors import CloudError
 from agent.snapshot_agent import buckets
 from agent.snapshot_agent.azure_blob import AzureBlobSettings, AzureContainer
 from agent.snapshot_agent.buckets import Bucket
 from agent.snapshot_agent.google_storage import GoogleBucket
 from agent.snapshot_agent.s3 import S3Bucket, S3Settings
+from http_client.clouds.errors import CloudError
 from tests.support.services.object_stores import (
     ACCOUNT,
     ACCOUNT_KEY,

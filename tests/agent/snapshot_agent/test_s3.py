@@ -7,10 +7,10 @@ from typing import BinaryIO
 
 import pytest
 
-from agent.clouds import api_requests
-from agent.clouds.errors import CloudError
 from agent.snapshot_agent import buckets, s3
 from agent.snapshot_agent.s3 import S3Bucket, S3Settings
+from http_client.clouds import api_requests
+from http_client.clouds.errors import CloudError
 from tests.support.services.s3 import KEY, REGION, SECRET, S3Store, signature
 
 ENV = {"AWS_EC2_METADATA_DISABLED": "true", "HOME": "/nonexistent"}

@@ -15,10 +15,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.clouds.api_requests import ErrorResponse
 from agent.snapshot_agent import daemon as snapshot_agent
 from agent.snapshot_agent.schedule import Outcome, Schedule
 from agent.snapshot_agent.storage import BucketStore, DirectoryStore, SnapshotStore, rotate
+from http_client.clouds.api_requests import ErrorResponse
 
 HOUR, RETRY, START = 3600, 30, 1_000_000
 OLD = 10**18

@@ -10,10 +10,10 @@ from urllib.parse import urlencode
 
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
-from agent.clouds import aws_account
-from agent.clouds.api_requests import send_with_retries
-from agent.clouds.aws_account import FORM
-from agent.clouds.errors import CloudError
+from http_client.clouds import aws_account
+from http_client.clouds.api_requests import send_with_retries
+from http_client.clouds.aws_account import FORM
+from http_client.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, CredentialScope, sign_request
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from agent.clouds.api_requests import is_local_url, send_request, send_with_retries
-from agent.clouds.errors import CloudError
 from eventloop.open_files import limit_restorer
+from http_client.clouds.api_requests import is_local_url, send_request, send_with_retries
+from http_client.clouds.errors import CloudError
 from model.aws.regions import is_region
 from model.aws.signature import Credentials, CredentialScope, sign_request
 from model.go.errors import go_text

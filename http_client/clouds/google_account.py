@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from agent.clouds.api_requests import request_json, send_request
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import request_json, send_request
+from http_client.clouds.errors import CloudError
 from model.go.errors import go_text
 
 PLATFORM_SCOPE = "https://www.googleapis.com/auth/cloud-platform"

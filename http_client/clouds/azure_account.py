@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from agent.clouds.api_requests import request_json
-from agent.clouds.errors import CloudError
+from http_client.clouds.api_requests import request_json
+from http_client.clouds.errors import CloudError
 from model.go.errors import go_text
 
 _INSTANCE_METADATA_URL = "http://169.254.169.254/metadata/identity/oauth2/token"

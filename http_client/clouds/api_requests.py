@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
-from agent.clouds.errors import CloudError
 from http_client import proxies
 from http_client.blocking import send
+from http_client.clouds.errors import CloudError
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError, Head
 
