@@ -1,5 +1,6 @@
 """Finds AWS credentials and the region in the same places as AWS's own tools."""
 
+import base64
 import configparser
 import json
 import re
@@ -20,6 +21,7 @@ from model.aws.signature import Credentials, CredentialScope, sign_request
 from model.go.errors import go_text
 
 FORM = "application/x-www-form-urlencoded"
+CALLER_QUERY = "Action=GetCallerIdentity&Version=2011-06-15"
 PRINTABLE = re.compile(r"[!-~]+")
 _CONTAINER_METADATA_URL = "http://169.254.170.2"
 _INSTANCE_METADATA_URL = "http://169.254.169.254"
@@ -154,6 +156,18 @@ def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, regi
     scope = CredentialScope("sts", sts_region(url, region))
     headers = sign_request(caller, scope, "POST", url, {"Content-Type": FORM}, body, timestamp)
     return _parse_sts_response(send_with_retries(url, headers, body))
+
+
+def encode_caller_request(url: str, signed_headers: Mapping[str, str]) -> dict[str, str]:
+    """Return a signed `CALLER_QUERY` as the fields of a login, which lictor and Vault pass on to AWS. Pure."""
+    parts = {"url": url, "body": CALLER_QUERY, "headers": encode_headers(signed_headers)}
+    encoded = {f"iam_request_{name}": base64.b64encode(text.encode()).decode() for name, text in parts.items()}
+    return {"iam_http_request_method": "POST", **encoded}
+
+
+def encode_headers(headers: Mapping[str, str]) -> str:
+    """Return headers as JSON in Go's form, without the host, which follows from the URL. Pure."""
+    return json.dumps({name: [value] for name, value in headers.items() if name != "Host"}, separators=(",", ":"))
 
 
 def sts_region(url: str, configured: str) -> str:

@@ -3,14 +3,14 @@
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from http_client.clouds.api_requests import request_json
 from http_client.clouds.errors import CloudError
 from model.go.errors import go_text
 
-_INSTANCE_METADATA_URL = "http://169.254.169.254/metadata/identity/oauth2/token"
+_INSTANCE_METADATA_URL = "http://169.254.169.254/metadata"
 
 
 class AzureCloud(NamedTuple):
@@ -84,10 +84,26 @@ def request_token(cloud: AzureCloud, resource: str, settings: Mapping[str, str],
             fields["client_assertion"] = _read_token_file(file)
         url = f"{login.rstrip('/')}/{quote(tenant, safe='')}/oauth2/token"
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        response = request_json(url, headers, urlencode(fields).encode())
-    else:
-        query = {"api-version": "2018-02-01", "resource": resource, **({"client_id": client} if client else {})}
-        response = request_json(f"{_INSTANCE_METADATA_URL}?{urlencode(query)}", {"Metadata": "true"})
+        return _parse_token(request_json(url, headers, urlencode(fields).encode()))
+    return request_instance_token(resource, {"client_id": client} if client else {})
+
+
+def request_instance_token(resource: str, identity: Mapping[str, str]) -> str:
+    """Return a token of this instance; `identity` may select one by `client_id` or `object_id`. Raises CloudError."""
+    return _parse_token(_request_metadata("identity/oauth2/token", {"resource": resource, **identity}))
+
+
+def describe_instance() -> dict[str, Any]:
+    """Return the `compute` metadata of this instance. Raises CloudError."""
+    return _request_metadata("instance/compute", {})
+
+
+def _request_metadata(path: str, query: Mapping[str, str]) -> dict[str, Any]:
+    url = f"{_INSTANCE_METADATA_URL}/{path}?{urlencode({'api-version': '2018-02-01', **query})}"
+    return request_json(url, {"Metadata": "true"})
+
+
+def _parse_token(response: Mapping[str, Any]) -> str:
     token = response.get("access_token")
     if not isinstance(token, str):
         raise CloudError("Azure's response has no access token")

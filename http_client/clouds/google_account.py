@@ -5,13 +5,14 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from http_client.clouds.api_requests import request_json, send_request
 from http_client.clouds.errors import CloudError
 from model.go.errors import go_text
 
 PLATFORM_SCOPE = "https://www.googleapis.com/auth/cloud-platform"
+_IAM_URL = "https://iamcredentials.googleapis.com/v1"
 _FORM_HEADERS = {"Content-Type": "application/x-www-form-urlencoded"}
 _METADATA_HEADERS = {"Metadata-Flavor": "Google"}
 
@@ -19,6 +20,20 @@ _METADATA_HEADERS = {"Metadata-Flavor": "Google"}
 def find_project(env: Mapping[str, str]) -> str:
     """Return the project of this instance. Raises CloudError."""
     return send_request(f"{_metadata_url(env)}/project/project-id", _METADATA_HEADERS).decode().strip()
+
+
+def request_instance_jwt(audience: str, env: Mapping[str, str]) -> str:
+    """Return a JWT that identifies this instance. Raises CloudError."""
+    query = urlencode({"audience": audience, "format": "full"})
+    url = f"{_metadata_url(env)}/instance/service-accounts/default/identity?{query}"
+    return send_request(url, _METADATA_HEADERS).decode().strip()
+
+
+def sign_jwt(account: str, claims: Mapping[str, Any], env: Mapping[str, str]) -> str:
+    """Have Google sign claims with the key of a service account, named by its e-mail address. Raises CloudError."""
+    url = f"{_IAM_URL}/projects/-/serviceAccounts/{quote(account, safe='@')}:signJwt"
+    headers = {"Authorization": f"Bearer {request_token(PLATFORM_SCOPE, env)}", "Content-Type": "application/json"}
+    return str(request_json(url, headers, json.dumps({"payload": json.dumps(claims)}).encode()).get("signedJwt", ""))
 
 
 def _metadata_url(env: Mapping[str, str]) -> str:

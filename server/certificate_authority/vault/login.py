@@ -21,6 +21,7 @@ _FILES = {
 _WITH_PASSWORD = ("userpass", "ldap", "okta", "radius")
 _IN_PATH = {"oci": "role", **dict.fromkeys(_WITH_PASSWORD, "username")}
 """By type, the parameter that is part of the path."""
+_CLOUD_PROOFS = {"aws": ("iam_http_request_method", "identity", "pkcs7"), "azure": ("jwt",), "gcp": ("jwt",)}
 _REQUIRED = {
     "kubernetes": ("role", "jwt"),
     "jwt": ("role", "jwt"),
@@ -28,6 +29,12 @@ _REQUIRED = {
     "oci": ("role",),
     **dict.fromkeys(_WITH_PASSWORD, ("username", "password")),
 }
+
+
+def needs_cloud_proof(method: AuthMethod) -> bool:
+    """Return whether the parameters of a cloud's auth method lack the proof of identity, which is then fetched."""
+    proofs = _CLOUD_PROOFS.get(method.type)
+    return proofs is not None and not any((method.params or {}).get(name) for name in proofs)
 
 
 def credential_files(method: AuthMethod) -> dict[str, str]:

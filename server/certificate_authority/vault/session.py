@@ -121,6 +121,8 @@ class VaultSession:
             for name, path in login.credential_files(settings.auth_method).items()
         }
         request = login.login_request(settings, contents)
+        if login.needs_cloud_proof(settings.auth_method):
+            request = request._replace(body=await asyncio.to_thread(_fetch_cloud_proof, settings))
         response = await self._request(request, "")
         new_lease = lease.from_login(response.auth, time.monotonic()) if response.is_ok else None
         if new_lease is None:
@@ -204,6 +206,12 @@ def _make_tls(settings: VaultSettings) -> Tls:
     except (OSError, ValueError) as error:
         raise RpcError(f"cannot use TLS with Vault: {settings.cert_file}: {go_text(error)}") from None
     return Tls(context, settings.tls_server_name)
+
+
+def _fetch_cloud_proof(settings: VaultSettings) -> dict[str, Any]:
+    from server.certificate_authority.vault.cloud_login import fetch_proof  # Few servers need it.
+
+    return fetch_proof(settings, os.environ)
 
 
 def _open_nonblocking(path: str, flags: int) -> int:

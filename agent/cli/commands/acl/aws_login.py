@@ -1,6 +1,5 @@
 """`login -aws-auto-bearer-token`: creates a bearer token from signed AWS requests."""
 
-import base64
 import json
 import os
 import re
@@ -12,7 +11,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.clouds import aws_account
 from http_client.clouds.api_requests import send_with_retries
-from http_client.clouds.aws_account import FORM
+from http_client.clouds.aws_account import FORM, encode_headers
 from http_client.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, CredentialScope, sign_request
@@ -27,7 +26,7 @@ FLAGS = (
     "aws-sts-endpoint",
 )
 """The flags that require -aws-auto-bearer-token."""
-_CALLER = "Action=GetCallerIdentity&Version=2011-06-15"
+_BODY = aws_account.CALLER_QUERY.encode()
 _SERVER_ID = "X-Consul-Iam-Serverid"  # In Go's canonical form, for servers that compare exactly.
 _ARN = re.compile(
     r"<Arn>\s*arn:[a-z-]+:(?:iam|sts)::\d+:(?:(user)/(?:[!-~]*/)?|assumed-role/)([A-Za-z0-9+=,.@_-]+)(?:/[^<]*)?\s*</Arn>",
@@ -49,17 +48,10 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
         headers[_SERVER_ID] = server_id
     scope = CredentialScope("sts", region)
     if flags["aws-include-entity"]:
-        signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _CALLER.encode(), timestamp)
+        signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _BODY, timestamp)
         headers |= _entity_headers(aws_credentials, region, server_id, _fetch_identity(url, signed_headers), timestamp)
-    signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _CALLER.encode(), timestamp)
-    return json.dumps(
-        {
-            "iam_http_request_method": "POST",
-            "iam_request_url": _encode_base64(url),
-            "iam_request_body": _encode_base64(_CALLER),
-            "iam_request_headers": _encode_base64(_encode_headers(signed_headers)),
-        }
-    )
+    signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _BODY, timestamp)
+    return json.dumps(aws_account.encode_caller_request(url, signed_headers))
 
 
 def _select_endpoint(flags: Flags, env: Mapping[str, str]) -> tuple[str, str]:
@@ -75,15 +67,6 @@ def _select_endpoint(flags: Flags, env: Mapping[str, str]) -> tuple[str, str]:
     if not url.lower().startswith(("https://", "http://")):
         raise CommandError("Invalid -aws-sts-endpoint: it must be an http or https URL")
     return region, url
-
-
-def _encode_base64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-def _encode_headers(headers: dict[str, str]) -> str:
-    # The host follows from the URL.
-    return json.dumps({name: [value] for name, value in headers.items() if name != "Host"}, separators=(",", ":"))
 
 
 def _entity_headers(
@@ -103,14 +86,14 @@ def _entity_headers(
     signed_headers = sign_request(
         aws_credentials, CredentialScope("iam", signing_region), "POST", url, headers, body.encode(), timestamp
     )
-    values = {"Method": "POST", "Url": url, "Headers": _encode_headers(signed_headers), "Body": body}
+    values = {"Method": "POST", "Url": url, "Headers": encode_headers(signed_headers), "Body": body}
     return {f"X-Consul-Iam-Getentity-{name}": value for name, value in values.items()}
 
 
 def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
     """Query AWS for the owner of the credentials: "user" or "role", and its name. Raises CommandError."""
     try:
-        response = send_with_retries(url, headers, _CALLER.encode())
+        response = send_with_retries(url, headers, _BODY)
     except CloudError as error:
         raise CommandError(str(error)) from None
     match = _ARN.search(response.decode("utf-8", "replace"))

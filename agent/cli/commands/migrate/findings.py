@@ -16,7 +16,6 @@ MUST, DIFFERS, UNKNOWN = "must-change", "differs", "unknown"
 
 MIN_VERSION, MAX_VERSION = (1, 10), (1, 16)
 _AUTH_METHOD_TYPES: Final = ("jwt", "kubernetes", "aws-iam", "oidc")
-_VAULT_CLOUD_AUTH: Final = ("alicloud", "aws", "azure", "gcp")
 ENTERPRISE_ADVICE: Final = "This is a feature of Consul Enterprise that lictor does not support."
 
 
@@ -70,7 +69,7 @@ def check_ca(configuration: dict[str, Any]) -> Iterator[Finding]:
             yield Finding(DIFFERS, f"connect.ca_config.{key}", "Consul ignores it, but lictor does not", advice)
     method = normalize_keys(configuration.get("Config")).get("authmethod")  # Settings from files keep their spelling.
     kind = normalize_keys(method).get("type") if isinstance(method, dict) else None
-    if provider == "vault" and kind in _VAULT_CLOUD_AUTH:
+    if provider == "vault" and kind == "alicloud":
         text = f"lictor cannot log in to Vault with the credentials of {kind}"
         advice = "Use a token, or another auth method: approle, jwt, kubernetes, userpass …"
         yield Finding(MUST, "connect.ca_config.auth_method", text, advice)

@@ -42,8 +42,8 @@ def test_the_cluster_state_is_checked() -> None:
     assert found(migration_findings.check_ca({"Provider": "aws-pca"})) == [(MUST, "connect.ca_provider")]
     ignored = {"Provider": "consul", "Config": {"leaf_cert_ttl": "1h", "LeafCertTTL": "2h", "cluster_id": "a"}}
     assert found(migration_findings.check_ca(ignored)) == [(DIFFERS, "connect.ca_config.leaf_cert_ttl")]
-    in_aws = {"Provider": "vault", "Config": {"auth_method": {"type": "aws"}}}
-    assert found(migration_findings.check_ca(in_aws)) == [(MUST, "connect.ca_config.auth_method")]
+    in_alicloud = {"Provider": "vault", "Config": {"auth_method": {"type": "alicloud"}}}
+    assert found(migration_findings.check_ca(in_alicloud)) == [(MUST, "connect.ca_config.auth_method")]
     assert found(
         migration_findings.check_auth_methods([{"Name": "a", "Type": "jwt"}, {"Name": "b", "Type": "saml"}])
     ) == [(MUST, "auth method b")]
