@@ -153,7 +153,9 @@ def _parse_resources(
     """
     ineffective = empty_rules()
     for name in CLUSTER_RESOURCES:
-        for value in by_name.get(name, ()):
+        values = [value for value in by_name.get(name, ()) if value not in ("", None)]
+        # Of several spellings of the key, the last one counts, and any denial.
+        for value in (*(value for value in values[:-1] if str(value).lower() == "deny"), *values[-1:]):
             has_capitals = isinstance(value, str) and value != value.lower()
             with _collect_errors(problems):
                 _parse_cluster_rule(ineffective if has_capitals else rules, name, value)

@@ -57,6 +57,8 @@ def login_request(settings: VaultSettings, contents: Mapping[str, str]) -> Vault
     body: dict[str, Any] = {key: value for key, value in (method.params or {}).items() if key not in named}
     for name, content in contents.items():
         value = content.strip()
+        if name == "secret_id" and not value:  # A role may need none.
+            continue
         # A user who may set the path must not be able to send any file of this host to an address of their choice.
         if not value or not value.isascii() or not value.isprintable() or " " in value:
             raise RpcError(f"AuthMethod.Params: the file for {name} does not contain a single word")

@@ -1,5 +1,6 @@
 """Vault as a provider of certificates: its plans, executed over one session."""
 
+import os
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -20,7 +21,7 @@ from server.certificate_authority.vault.api import VaultError
 from server.certificate_authority.vault.chains import has_same_key
 from server.certificate_authority.vault.pki import Pki
 from server.certificate_authority.vault.session import VaultSession
-from server.certificate_authority.vault.settings import read_settings
+from server.certificate_authority.vault.settings import read_settings, with_environment
 from server.certificate_authority.vault.single_flight import SingleFlight
 
 SignRequest = Callable[[x509.CertificateSigningRequest], Awaitable[str]]
@@ -33,7 +34,7 @@ class VaultProvider:
 
     def __init__(self, config: CAConfiguration) -> None:
         settings = parse_config(config.config)
-        vault = read_settings(config.config)
+        vault = with_environment(read_settings(config.config), os.environ)
         self._session = VaultSession(vault)
         self._pki = Pki(vault, settings, CaIdentity(naming.trust_domain_of(config.cluster_id)))
         self.key_location = (self.name, *self._pki.leaf_engine)

@@ -1,6 +1,7 @@
 """The settings of the provider `vault`, under the names that Consul's documentation gives them."""
 
 import re
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -12,6 +13,12 @@ from server.acl.login.http_request import find_url_problem
 
 _PATH = re.compile(r"[A-Za-z0-9_.~@=+:-]+(/[A-Za-z0-9_.~@=+:-]+)*")
 """Mount paths that need no quoting."""
+_VARIABLES = (
+    {"namespace": "VAULT_NAMESPACE"},
+    {"ca_file": "VAULT_CACERT", "ca_path": "VAULT_CAPATH"},
+    {"cert_file": "VAULT_CLIENT_CERT", "key_file": "VAULT_CLIENT_KEY"},
+)
+"""Environment variables by setting, in groups that are taken together."""
 
 
 class AuthMethod(Wire, frozen=True):
@@ -88,6 +95,15 @@ def read_settings(config: dict[str, Any] | None) -> VaultSettings:
         intermediate_pki_path=paths["IntermediatePKIPath"],
         auth_method=msgspec.structs.replace(method, mount_path=paths["AuthMethod.MountPath"]),
     )
+
+
+def with_environment(settings: VaultSettings, env: Mapping[str, str]) -> VaultSettings:
+    """Return the settings with the namespace and the TLS files that they lack from Vault's environment variables."""
+    for variables in _VARIABLES:
+        if not any(getattr(settings, name) for name in variables):
+            values = {name: env.get(variable, "") for name, variable in variables.items()}
+            settings = msgspec.structs.replace(settings, **values)
+    return settings
 
 
 def _same_namespace(settings: VaultSettings) -> bool:

@@ -1,4 +1,4 @@
-"""The proofs of identity for Vault, from a local server that stands in for the clouds."""
+"""The proofs of identity for Vault, from a local server that stands in for the clouds, and other defaults."""
 
 import base64
 import json
@@ -11,8 +11,8 @@ import pytest
 from http_client.clouds import azure_account, google_account
 from model.errors import RpcError
 from server.certificate_authority.vault.cloud_login import fetch_proof
-from server.certificate_authority.vault.login import needs_cloud_proof
-from server.certificate_authority.vault.settings import AuthMethod, VaultSettings
+from server.certificate_authority.vault.login import login_request, needs_cloud_proof
+from server.certificate_authority.vault.settings import AuthMethod, VaultSettings, with_environment
 from tests.agent.clouds.fake_cloud import Cloud
 
 
@@ -90,3 +90,15 @@ def test_google_signs_as_a_service_account(cloud: Cloud) -> None:
     cloud.answer = answer
     claims = json.loads(prove(cloud, "gcp", service_account_email="a@b")["jwt"])
     assert (claims["aud"], claims["sub"]) == ("vault/mesh", "a@b")
+
+
+def test_the_environment_only_fills_in_what_the_settings_lack() -> None:
+    env = {"VAULT_NAMESPACE": "team", "VAULT_CACERT": "other.pem"}
+    assert with_environment(VaultSettings(), env) == VaultSettings(namespace="team", ca_file="other.pem")
+    settings = VaultSettings(namespace="own", ca_path="authorities")
+    assert with_environment(settings, env) == settings
+
+
+def test_an_empty_file_is_no_secret_id() -> None:
+    settings = VaultSettings(auth_method=AuthMethod("approle", "approle"))
+    assert login_request(settings, {"role_id": "role", "secret_id": "\n"}).body == {"role_id": "role"}

@@ -68,3 +68,9 @@ def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
     server.call("DELETE", f"acl/policy/{policy}")
     assert [row["AccessorID"] for row in server.get(f"acl/tokens?policy={policy}")] == [token["AccessorID"]]
     assert [row["ID"] for row in server.get(f"acl/roles?policy={policy}")] == [role["ID"]]
+
+
+def test_the_last_spelling_of_a_key_decides(server):
+    questions = [{"Resource": "operator", "Access": access} for access in ("read", "write")]
+    token = server.create_token('operator = "write"\nOperator = "read"')
+    assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
