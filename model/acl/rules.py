@@ -153,7 +153,9 @@ def _parse_resources(
     """
     ineffective = empty_rules()
     for name in CLUSTER_RESOURCES:
-        for value in by_name.get(name, ()):
+        values = [value for value in by_name.get(name, ()) if value not in ("", None)]
+        # Of several spellings of the key, the last one counts, and any denial.
+        for value in (*(value for value in values[:-1] if str(value).lower() == "deny"), *values[-1:]):
             has_capitals = isinstance(value, str) and value != value.lower()
             with _collect_errors(problems):
                 _parse_cluster_rule(ineffective if has_capitals else rules, name, value)
@@ -273,7 +275,8 @@ def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, bod
     if kind != "service":
         return
     # Permission to read a service includes its intentions; permission to write them must be explicit.
-    granted = _LEVELS.get(intentions.lower()) if intentions else min(level, Level.READ)
+    implied = min(level, Level.READ) if policy.islower() else Level.DENY  # As in Consul.
+    granted = _LEVELS.get(intentions.lower()) if intentions else implied
     if granted is None or granted is Level.LIST:
         raise RulesError(f"Invalid {where} intentions policy: {_format_rule(kind, label, policy, intentions)}")
     _add_grant(getattr(rules.named["intention"], "prefix" if suffix else "exact"), label, granted)

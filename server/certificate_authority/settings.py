@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from model.errors import RpcError
+from model.go.booleans import parse_boolean
 from model.go.durations import HOUR, MINUTE, DurationError, format_duration, parse_duration
 
 MAX_DURATION = (1 << 63) - 1
@@ -37,8 +38,9 @@ class Settings(NamedTuple):
 
 
 def normalize_keys(config: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return settings with normalized keys: in lower case, without underscores."""
-    return {key.lower().replace("_", ""): value for key, value in (config or {}).items()}
+    """Return settings with their keys in lower case, without underscores. Of two spellings, the API's wins."""
+    settings = sorted((config or {}).items(), key=lambda setting: "_" not in setting[0])
+    return {key.lower().replace("_", ""): value for key, value in settings}
 
 
 def parse_config(config: Mapping[str, Any] | None) -> Settings:
@@ -83,7 +85,7 @@ def parse_config(config: Mapping[str, Any] | None) -> Settings:
 
 
 def _is_true(value: Any) -> bool:
-    return value.lower() in ("1", "t", "true") if isinstance(value, str) else bool(value)
+    return bool(parse_boolean(value) if isinstance(value, str) else value)
 
 
 def _parse_int(name: str, value: Any) -> int:

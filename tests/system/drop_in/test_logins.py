@@ -1,0 +1,76 @@
+"""What auth methods, binding rules and unusual policies admit."""
+
+import json
+import uuid
+
+import jwt
+import pytest
+
+from tests.server.acl.login.tokens import pem, rsa_key, usual
+from tests.system.drop_in.lab import acl_settings
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server(acl=acl_settings())
+
+
+def log_in(server, claims, bind_name="web", **config):
+    """Return the service that a new auth method binds a JWT to, or the status of its refusal."""
+    name = str(uuid.uuid4())
+    config |= {"JWTValidationPubKeys": [pem(rsa_key())], "ClaimMappings": {"app": "app", "team": "team"}}
+    server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": config})
+    server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": bind_name})
+    credential = jwt.api_jws.encode(json.dumps(usual(aud=None) | claims).encode(), rsa_key(), "RS256")
+    response = server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": credential}, "")
+    if response.status != 200:
+        return response.status
+    return json.loads(response.text)["ServiceIdentities"][0]["ServiceName"]
+
+
+@pytest.mark.parametrize(("audiences", "expected"), [("", 500), ([None], 500), ([], "web"), ({}, "web")])
+def test_an_empty_string_is_an_audience_that_a_jwt_must_have(server, audiences, expected):
+    assert log_in(server, {}, BoundAudiences=audiences) == expected
+
+
+def test_an_audience_of_null_is_refused(server):
+    assert log_in(server, {"aud": None}) == 500
+
+
+def test_a_leeway_may_have_a_leading_zero(server):
+    assert log_in(server, {}, ClockSkewLeeway="010") == "web"
+
+
+@pytest.mark.parametrize(("claims", "expected"), [({"app": "Web"}, "web"), ({"app": "web", "team": "a"}, "a-web")])
+def test_a_bind_name_may_have_conditions(server, claims, expected):
+    assert log_in(server, claims, '${value.team != "" ? "${value.team}-" : ""}${value.app}') == expected
+
+
+def test_an_empty_string_is_an_entry_of_the_lists_that_restrict_a_mesh_jwt(server):
+    server.write_entry("jwt-provider", "corp", JSONWebKeySet={"Local": {"JWKS": "e30="}}, Audiences="")
+    assert server.get("config/jwt-provider/corp")["Audiences"] == [""]
+    providers = [{"Name": "corp", "VerifyClaims": [{"Path": "", "Value": "a"}]}]
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.write_entry("service-intentions", "db", Sources=sources, JWT={"Providers": providers})
+    assert server.get("config/service-intentions/db")["JWT"]["Providers"][0]["VerifyClaims"][0]["Path"] == [""]
+
+
+def test_a_level_with_capitals_does_not_include_intentions(server):
+    questions = [{"Resource": resource, "Segment": "a", "Access": "read"} for resource in ("service", "intention")]
+    token = server.create_token('service "a" { policy = "WRITE" }')
+    assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
+
+
+def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
+    policy = server.put("acl/policy", {"Name": "gone"})["ID"]
+    token = server.put("acl/token", {"Policies": [{"ID": policy}]})
+    role = server.put("acl/role", {"Name": "orphan", "Policies": [{"ID": policy}]})
+    server.call("DELETE", f"acl/policy/{policy}")
+    assert [row["AccessorID"] for row in server.get(f"acl/tokens?policy={policy}")] == [token["AccessorID"]]
+    assert [row["ID"] for row in server.get(f"acl/roles?policy={policy}")] == [role["ID"]]
+
+
+def test_the_last_spelling_of_a_key_decides(server):
+    questions = [{"Resource": "operator", "Access": access} for access in ("read", "write")]
+    token = server.create_token('operator = "write"\nOperator = "read"')
+    assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
