@@ -316,6 +316,7 @@ class Agent:
             self.all_proxies,
             self.leafs,
             cluster,
+            self.delegate.lan_members,
             self.local.synced,
             self.registrations.exposed,
             self.all_proxies.catalogued.node_address,

@@ -8,6 +8,7 @@ import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders, require_whole
 from agent.proxies.composer import Token
+from agent.proxies.consul_nodes import ConsulNodes, ListMembers
 from agent.proxies.key_discovery import KeyDiscovery
 from agent.proxies.plugins.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
@@ -19,6 +20,7 @@ from mesh.snapshot.dependencies import (
     KeysAddress,
     PluginModule,
 )
+from mesh.snapshot.egress.gateway_names import ConfiguredByConsul
 from model.errors import AccessDenied
 from model.structs.base import Query
 from rpc.caller import Caller
@@ -34,8 +36,9 @@ class Queries:
         leafs: LeafCertificates,
         readers: CatalogReaders,
         has_namespaces: Callable[[], bool],
+        list_members: ListMembers,
     ) -> None:
-        self._caller, self._leafs = caller, leafs
+        self._caller, self._leafs, self._list_members = caller, leafs, list_members
         self.readers, self.has_namespaces = readers, has_namespaces
         self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
         self.modules = ModuleStore()
@@ -54,6 +57,8 @@ class Queries:
             caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
         elif isinstance(dependency, PluginModule):
             caller = self.modules.acquire(dependency)
+        elif isinstance(dependency, ConfiguredByConsul):
+            caller = ConsulNodes(dependency.nodes, self._list_members)
         long_poll = _DependencyPoll(self, caller, dependency, token)
         long_poll.start()
         return long_poll

@@ -16,6 +16,7 @@ import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders
 from agent.proxies.composer import Composer, Follower, Results, Source, Token
+from agent.proxies.consul_nodes import ListMembers
 from agent.proxies.queries import Queries
 from agent.proxies.shared_calls import CallsSource
 from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload
@@ -99,6 +100,7 @@ class ProxySnapshots:
         proxies: ProxyRegistry,
         leafs: LeafCertificates,
         cluster: ClusterSettings,
+        list_members: ListMembers,
         synced: asyncio.Event | None = None,
         exposed: ExposedPaths | None = None,
         remote_address: Callable[[ScopedID], str | None] = lambda _: None,
@@ -119,7 +121,9 @@ class ProxySnapshots:
         """Whether a proxy outside `default` has shown that there are namespaces, which the agent may learn later."""
         self._proxies = proxies
         self._readers = CatalogReaders(self._check_token, self._resume_token)
-        self._queries = Queries(caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces())
+        self._queries = Queries(
+            caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces(), list_members
+        )
         self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced, self._update_interval)
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}

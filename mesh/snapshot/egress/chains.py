@@ -17,6 +17,7 @@ from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Defaults, Endpoints
 from mesh.snapshot.draft import Draft, destination_of
+from mesh.snapshot.egress.gateway_names import choose_server_name
 from mesh.snapshot.egress.hosts import is_binding, require_hosts
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
@@ -166,8 +167,9 @@ class EgressChains:
             if address.lower() in port.domains | port.server_names or parse_network(address) in port.networks:
                 continue
             server_name = naming.destination_sni(service, address, datacenter, self._trust_domain)
-            tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
             cluster = naming.destination_cluster(server_name)
+            server_name = choose_server_name(draft, service, server_name)
+            tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
             draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls, namespace=namespace), gateways)
             to_cluster = (WeightedCluster(cluster),)
             chain = FilterChain(TcpProxy(to_cluster), naming.upstream_stats(service, datacenter))

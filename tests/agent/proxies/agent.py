@@ -28,8 +28,11 @@ class Agent(World):
         self.broken: dict[str, Exception] = {}
         self.server.limits = self.server.limits._replace(hold_timeout=0.01)
         self.snapshots = ProxySnapshots(
-            self, self, LeafCertificates(self, "dc1"), ClusterSettings("dc1", "10.0.0.9", True)
+            self, self, LeafCertificates(self, "dc1"), ClusterSettings("dc1", "10.0.0.9", True), self.list_members
         )
+
+    async def list_members(self):
+        return []
 
     def find_effective(self, proxy_id):
         return None if proxy_id in self.awaiting_defaults else EffectiveProxy(self.services[proxy_id])

@@ -17,6 +17,7 @@ from mesh.snapshot.calls.transparent import CallsComposition, compose_calls
 from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
+from mesh.snapshot.egress.gateway_names import ConfiguredByConsul
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
@@ -60,6 +61,7 @@ class World:
         self.recursors: tuple[Endpoint, ...] | None = None
         self.activator_ports: ActivatorPorts = ()
         self.modules: dict[str, ModuleState] = {}
+        self.consul_nodes: set[str] = set()
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
         self.composed_calls: set[SharedCalls] = set()
@@ -130,6 +132,8 @@ class World:
             )
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
+        if isinstance(dependency, ConfiguredByConsul):
+            return not self.consul_nodes.isdisjoint(dependency.nodes)
         if isinstance(dependency, PluginModule):
             return self.modules.get(dependency.url, ModuleState(problem="is being pulled"))
         try:

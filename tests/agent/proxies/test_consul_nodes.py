@@ -1,0 +1,31 @@
+import pytest
+
+from agent.proxies.consul_nodes import ConsulNodes
+from gossip.consul import CLIENT_ROLE, SERVER_ROLE
+from gossip.core import Member, Status
+from model.structs.base import Query
+
+CONSUL, LICTOR = "1.16.4:0a1b2c3d", "1.16.4:lictor-0.8.0"
+
+
+def member(name, build, role=CLIENT_ROLE, status=Status.ALIVE):
+    return Member(name, "10.0.0.1", 8301, {"role": role, "build": build}, status)
+
+
+@pytest.mark.parametrize(
+    ("members", "is_consul"),
+    [
+        ([member("gateway", CONSUL), member("server", LICTOR, SERVER_ROLE)], True),
+        ([member("gateway", LICTOR), member("server", CONSUL, SERVER_ROLE)], False),
+        ([member("gateway", CONSUL, status=Status.LEFT), member("server", LICTOR, SERVER_ROLE)], False),
+        ([member("other", CONSUL), member("server", LICTOR, SERVER_ROLE)], False),
+        ([member("new", LICTOR, SERVER_ROLE), member("old", CONSUL, SERVER_ROLE)], True),
+        ([member("new", LICTOR, SERVER_ROLE), member("old", CONSUL, SERVER_ROLE, Status.FAILED)], False),
+    ],
+)
+async def test_a_node_is_configured_by_its_agent_or_else_by_the_servers(members, is_consul):
+    async def list_members():
+        return members
+
+    reply = await ConsulNodes(["gateway"], list_members).call("", Query())
+    assert reply.is_consul == is_consul
