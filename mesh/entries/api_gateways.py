@@ -11,7 +11,7 @@ import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.direct_responses import (
@@ -426,9 +426,9 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
         public: Any = x509.load_pem_x509_certificate(entry.certificate.encode()).public_key()
     except (ValueError, UnsupportedAlgorithm):
         raise RpcError("failed to parse certificate: x509: malformed certificate") from None
-    if isinstance(public, rsa.RSAPublicKey) != isinstance(key, rsa.RSAPrivateKey):
+    if type(public) is not type(key.public_key()):
         raise RpcError("tls: private key type does not match public key type")
-    if isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) and key.public_key() != public:
+    if key.public_key() != public:
         raise RpcError("tls: private key does not match public key")
     return msgspec.structs.replace(entry, kind=EntryKind.INLINE_CERTIFICATE)
 

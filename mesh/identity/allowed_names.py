@@ -94,7 +94,7 @@ def _is_gateway_name(datacenter: str, name: str, domain: str, gateway: Gateway) 
     for kind in ("ingress", "api-gateway"):
         if any(name in naming.gateway_wildcards(kind, datacenter.lower(), domain, item) for item in namespaces):
             return True
-    return not _in_cluster(name, domain) and name in {host.lower() for host in gateway.hosts}
+    return not _in_cluster(name, domain) and name in {host.lower().removesuffix(".") for host in gateway.hosts}
 
 
 def allowed_names(

@@ -125,9 +125,21 @@ class _Port:
             routes = _bound_routes(draft, bound, TCPRouteConfigEntry)
             for server_names, proxy in self._tcp_proxies(listener, routes, secured):
                 chains.add(listener, bound, proxy, server_names)
+        if self._selects_only_by_host():
+            chains.accept_any_server_name()
         for address in listener_addresses(draft):
             name = naming.listener_name(listeners[0][0].protocol, address, self._port)
             draft.listeners.append(Listener(name, address, self._port, "outbound", chains.finish()))
+
+    def _selects_only_by_host(self) -> bool:
+        """Return whether callers need not send the host as their server name, which many load balancers do not.
+
+        That is so for a single listener as in Consul, unless a policy may depend on the server name.
+        """
+        if len(self._listeners) > 1 or any(policy.authorization for policy in self._draft.policies):
+            return False
+        routes = _bound_routes(self._draft, self._listeners[0][1], HTTPRouteConfigEntry)
+        return bool(routes) and has_consul_order(routes)
 
     def _tcp_proxies(
         self, listener: APIGatewayListener, routes: Iterable[TCPRouteConfigEntry], names: Sequence[str]

@@ -148,24 +148,26 @@ class RouteComposer:
         total = sum(item.weight for item, _ in reachable)
         if not total:
             return None
+        like_consul, is_single = not has_kubernetes_dialect(entry), len(rule.services or ()) == 1
+        # In Consul the filters of a single service join those of its rule, and apply after the service's splitter.
+        joins_rule = like_consul and is_single
         clusters = [
             requests.WeightedCluster(
                 share.cluster,
                 max(1, round(share.weight * service.weight / total)),
-                _merge_header_changes((service.filters,), share.request_headers),
-                _merge_header_changes((service.response_filters,), share.response_headers),
+                _merge_header_changes(() if joins_rule else (service.filters,), share.request_headers, like_consul),
+                _merge_header_changes(() if joins_rule else (service.response_filters,), share.response_headers),
             )
             for service, service_route in reachable
             for share in service_route.clusters
         ]
         first, filters = reachable[0][1], rule.filters
-        service_filters, request_headers = HTTPFilters(), _merge_header_changes((filters,))
-        if len(rule.services or ()) == 1:  # A service's filters override those of its rule.
+        service_filters, request_headers = HTTPFilters(), _merge_header_changes((filters,), adds_once=like_consul)
+        if is_single:  # A service's filters override those of its rule.
             service_filters = reachable[0][0].filters
-            if request_headers.add and not has_kubernetes_dialect(entry):
-                overridden = dict(_merge_header_changes((service_filters,)).add)
-                added = tuple((name, value) for name, value in request_headers.add if name not in overridden)
-                request_headers = msgspec.structs.replace(request_headers, add=added)
+            if joins_rule:
+                request_headers = _merge_header_changes((filters, service_filters), adds_once=True)
+                responses = _merge_header_changes((rule.response_filters, reachable[0][0].response_filters))
         elif ignored := next((item.name for item in rule.services or () if item.filters.url_rewrite is not None), ""):
             self._draft.add_problem(
                 f"the URLRewrite of {ignored} is ignored, as its rule divides requests among services"
@@ -192,6 +194,7 @@ class RouteComposer:
             retry=(retry_policy(retries.destination) if retries is not None else None) or first.retry,
             request_headers=request_headers,
             response_headers=responses,
+            has_splitter=joins_rule and first.has_splitter,
             hash_on=first.hash_on,
             cors=cors,
             fault=fault,
@@ -298,16 +301,19 @@ def _compose_redirect(config: HTTPRedirect, port: int) -> requests.Redirect:
 
 
 def _merge_header_changes(
-    filters: Iterable[HTTPFilters | HTTPResponseFilters | None], first: requests.HeaderChanges | None = None
+    filters: Iterable[HTTPFilters | HTTPResponseFilters | None],
+    first: requests.HeaderChanges | None = None,
+    adds_once: bool = False,
 ) -> requests.HeaderChanges:
-    """Return the changes of several filters as one."""
+    """Return the changes of several filters as one. With `adds_once`, only the last that adds a header does so."""
     if not any(filter_ is not None and filter_.headers for filter_ in filters):
         return first or requests.HeaderChanges()
     parts = [first or requests.HeaderChanges()]
     parts += [header_changes(header) for filter_ in filters if filter_ is not None for header in filter_.headers or ()]
+    added = [pair for part in parts[1:] for pair in part.add]
     return msgspec.structs.replace(
         parts[0],
-        add=tuple(pair for part in parts for pair in part.add),
+        add=(*parts[0].add, *(dict(added).items() if adds_once else added)),
         set=tuple(pair for part in parts for pair in part.set),
         remove=tuple(name for part in parts for name in part.remove),
         host=next((part.host for part in reversed(parts) if part.host), ""),

@@ -8,7 +8,7 @@ from cryptography import x509
 
 from mesh import naming
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
-from mesh.hosts import ANY, covers
+from mesh.hosts import ANY, covers, is_gateway_host
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateway_routes import list_targets
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions
@@ -53,6 +53,11 @@ class PortChains:
             if unused_names:
                 chains.append(msgspec.structs.replace(chain, server_names=unused_names))
         return tuple(dict.fromkeys(chains))
+
+    def accept_any_server_name(self) -> None:
+        """Let the first chain also take the connections with another server name, or without one."""
+        if self._chains and all(chain.server_names for chain in self._chains):
+            self._chains.append(msgspec.structs.replace(self._chains[0], server_names=()))
 
     def add(
         self,
@@ -143,12 +148,17 @@ def _any_covers(names: Iterable[str], host: str) -> bool:
 
 @functools.lru_cache(1024)
 def _certificate_names(certificate: str) -> tuple[str, ...]:
-    """Return the host names that a certificate is valid for and that Envoy can match callers by."""
+    """Return the host names that a certificate is valid for and that Envoy can match callers by.
+
+    Without alternative names, that is its common name.
+    """
     try:
-        extension = x509.load_pem_x509_certificate(certificate.encode()).extensions.get_extension_for_class(
-            x509.SubjectAlternativeName
-        )
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        parsed = x509.load_pem_x509_certificate(certificate.encode())
+        sections = (item.value for item in parsed.extensions if isinstance(item.value, x509.SubjectAlternativeName))
+        names = [name for section in sections for name in section.get_values_for_type(x509.DNSName)]
+        if not names:
+            common = (str(item.value) for item in parsed.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME))
+            names = [name for name in common if is_gateway_host(name.removeprefix("*."))]
+    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return ()
-    names = dict.fromkeys(name.lower() for name in extension.value.get_values_for_type(x509.DNSName))
-    return tuple(name for name in names if name and "*" not in name.removeprefix("*."))
+    return tuple(dict.fromkeys(name.lower() for name in names if name and "*" not in name.removeprefix("*.")))
