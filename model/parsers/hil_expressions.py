@@ -1,30 +1,33 @@
-"""Evaluates HIL templates with strings, integers, booleans, their operators, and `condition ? a : b`.
+"""Evaluates HIL templates with strings, numbers, booleans, their operators, and `condition ? a : b`.
 
 A template is evaluated while it is parsed, so both branches of a condition must be valid, as in HIL.
 """
 
+import math
 import operator
 import re
 from collections.abc import Callable, Mapping
+from decimal import Decimal
 
 from model.parsers.hil import HilError
 
-Value = str | int | bool
+Value = str | int | float | bool
 
 MAX_DEPTH = 32
-_TOKEN = re.compile(r"\s*+([A-Za-z_][\w.-]*+|\d{1,18}+|[=!<>]=|&&|\|\||.|$)", re.ASCII | re.DOTALL)
+_TOKEN = re.compile(r"\s*+([A-Za-z_][\w.-]*+|\d++(?:\.\d++)?|[=!<>]=|&&|\|\||.|$)", re.ASCII | re.DOTALL)
 _SPECIAL = re.compile(r"\$[${]")
 _SPECIAL_IN_QUOTES = re.compile(r'\$[${]|\\["\\n]|"')
 _ESCAPES = {"$$": "$", '\\"': '"', "\\\\": "\\", "\\n": "\n"}
-_INTEGER = re.compile(r"[+-]?\d{1,18}", re.ASCII)
+_INTEGER = re.compile(r"[+-]?\d{1,19}", re.ASCII)
+_NUMBER = re.compile(r"[+-]?\d{1,300}+(\.\d++)?", re.ASCII)
+_INTEGER_LIMIT = 1 << 63
 _BOOLEANS = {"true": True, "1": True, "t": True, "false": False, "0": False, "f": False}
 _LEVELS = ("||", "&&", "== !=", "< <= > >=", "+ -", "* / %")
 _PRECEDENCE = {symbol: level for level, symbols in enumerate(_LEVELS) for symbol in symbols.split()}
+_COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_ON_FLOATS = {"+": operator.add, "-": operator.sub, "*": operator.mul, "/": operator.truediv, **_COMPARISONS}
 _ON_INTEGERS: dict[str, Callable[[int, int], int]] = {
-    "<": operator.lt,
-    "<=": operator.le,
-    ">": operator.gt,
-    ">=": operator.ge,
+    **_COMPARISONS,
     "+": operator.add,
     "-": operator.sub,
     "*": operator.mul,
@@ -95,7 +98,7 @@ class Evaluator:
             signs.append(sign)
         value = self._operand()
         for sign in reversed(signs):
-            value = not self._to_boolean(value) if sign == "!" else -self._to_integer(value)
+            value = not self._to_boolean(value) if sign == "!" else self._apply("-", 0, value)
         return value
 
     def _operand(self) -> Value:
@@ -108,14 +111,15 @@ class Evaluator:
             return value
         if token in self._functions and self._accept("("):
             argument = self._to_integer(self._expression())
+            self._accept(",")
             self._expect(")")
             return self._functions[token](argument)
         if token in self._variables:
             return self._variables[token]
         if token in ("true", "false"):
             return _BOOLEANS[token]
-        if _INTEGER.fullmatch(token):
-            return int(token)
+        if number := _NUMBER.fullmatch(token):
+            return float(token) if number[1] else self._to_integer(int(token))
         raise self._error(f"expected a value, variable or function but found {token!r}")
 
     def _apply(self, symbol: str, left: Value, right: Value) -> Value:
@@ -125,21 +129,33 @@ class Evaluator:
         if symbol in ("==", "!="):  # The right operand is converted to the type of the left one.
             if isinstance(left, bool):
                 right = self._to_boolean(right)
+            elif isinstance(left, float):
+                right = self._to_float(right)
             else:
                 right = self._to_integer(right) if isinstance(left, int) else _to_string(right)
             return (left == right) == (symbol == "==")
         try:
+            if symbol in _ON_FLOATS and (isinstance(left, float) or isinstance(right, float)):
+                value: Value = _ON_FLOATS[symbol](self._to_float(left), self._to_float(right))
+                return value
             result = _ON_INTEGERS[symbol](self._to_integer(left), self._to_integer(right))
         except ZeroDivisionError:
             raise self._error("division by zero") from None
-        if result.bit_length() > 63:
-            raise self._error("integer overflow")
-        return result
+        if isinstance(result, bool):
+            return result
+        return (result + _INTEGER_LIMIT) % (2 * _INTEGER_LIMIT) - _INTEGER_LIMIT  # Go's integers wrap around.
 
     def _to_integer(self, value: Value) -> int:
-        if isinstance(value, bool) or (isinstance(value, str) and not _INTEGER.fullmatch(value)):
+        if isinstance(value, str) and _INTEGER.fullmatch(value):
+            value = int(value)
+        if isinstance(value, bool | str) or not -_INTEGER_LIMIT <= value < _INTEGER_LIMIT:
             raise self._error(f"{_to_string(value)[:80]!r} is not an integer")
         return int(value)
+
+    def _to_float(self, value: Value) -> float:
+        if isinstance(value, bool) or (isinstance(value, str) and not _NUMBER.fullmatch(value)):
+            raise self._error(f"{_to_string(value)[:80]!r} is not a number")
+        return float(value)
 
     def _to_boolean(self, value: Value) -> bool:
         result = _BOOLEANS.get(_to_string(value).lower())
@@ -170,4 +186,8 @@ class Evaluator:
 
 
 def _to_string(value: Value) -> str:
+    if isinstance(value, float) and math.isfinite(value):  # The shortest form, as Go writes it.
+        number = Decimal(repr(value)).normalize()
+        exponent = number.adjusted()
+        return f"{number:f}" if -4 <= exponent < 6 else f"{number.scaleb(-exponent):f}e{exponent:+03}"
     return str(value).lower() if isinstance(value, bool) else str(value)

@@ -21,6 +21,7 @@ MAX_SOURCE_LENGTH = 8 << 10
 MAX_RENDERED_LENGTH = 64 << 10
 """Maximum length of a string once its variables are replaced."""
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
+_BOOLEANS = ("true", "false")
 
 
 def _check_plain(text: str, field: str) -> str:
@@ -70,7 +71,8 @@ def check_expressions(query: PreparedQuery) -> bool:
         nonlocal length, has_expressions
         length += len(text) if "${" in text else 0
         try:
-            hil.parse_template(text)
+            if any(isinstance(part, hil.Expression) and part.name in _BOOLEANS for part in hil.parse_template(text)):
+                has_expressions = True
         except hil.HilError:
             has_expressions = has_expressions or "}" in text
         return text

@@ -29,7 +29,9 @@ def test_an_expression_has_its_value(text: str, expected: str) -> None:
     ("text", "reason"),
     [
         ("${1 / 0}", "division by zero"),
-        ("${999999999999 * 999999999999}", "integer overflow"),
+        ("${9223372036854775808}", "is not an integer"),
+        ("${" + "9" * 5000 + "}", "expected a value"),
+        ("${name * 1.5}", "'web' is not a number"),
         ("${name + 1}", "'web' is not an integer"),
         ("${name ? 1 : 2}", "'web' is not a boolean"),
         ("${other}", "found 'other'"),
