@@ -19,6 +19,7 @@ from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, stored
 from model.store.watches import Watch
 from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.config_rpc import (
+    CONFIG_ENTRY_KINDS,
     ConfigEntryListAllRequest,
     ConfigEntryRequest,
     IndexedGenericConfigEntries,
@@ -60,10 +61,17 @@ def diff_entries(local: list[Any], remote: list[Any]) -> list[EntryChange]:
     ]
     removed = [EntryChange("delete", entry) for key, entry in local_by_key.items() if key not in remote_by_key]
     changes = [*removed, *sorted(written, key=lambda change: kind_of(change.entry) not in _BASE_KINDS)]
-    # A group goes only after the intentions that name it: without members, their denials would cover no caller.
-    return sorted(
-        changes, key=lambda change: (change.op, kind_of(change.entry)) == ("delete", EntryKind.SAMENESS_GROUP)
-    )
+    new_names = {(kind, name.lower(), namespace) for kind, name, namespace in remote_by_key}
+
+    def rank(change: EntryChange) -> int:
+        kind, name, namespace = entry_key(change.entry)
+        if change.op != "delete":
+            return 0
+        if kind == EntryKind.SAMENESS_GROUP:  # Without members, the denials that name it would cover no caller.
+            return 2
+        return 1 if (kind, name.lower(), namespace) in new_names else 0  # It applies until its new spelling does.
+
+    return sorted(changes, key=rank)
 
 
 class ConfigurationReplication:
@@ -128,6 +136,7 @@ class ConfigurationReplication:
         self._namespaces_asked = context.fsm.store.namespaces.every
         return ConfigEntryListAllRequest(
             datacenter=context.primary_datacenter,
+            kinds=list(CONFIG_ENTRY_KINDS),  # Without them, Consul lists only those of 1.8, and so no intentions.
             token=context.acl.replication_secret(),
             allow_stale=True,
             namespace=self._namespaces_asked,

@@ -53,6 +53,16 @@ def test_only_entries_that_differ_are_written() -> None:
     ]
 
 
+def test_an_entry_is_deleted_only_after_its_new_spelling_is_written() -> None:
+    found = diff_entries([msgspec.structs.replace(WEB, name="Web")], [WEB])
+    assert [(change.op, change.entry.name) for change in found] == [("upsert", "web"), ("delete", "Web")]
+
+
+async def test_the_request_names_the_kinds_that_consul_would_leave_out() -> None:
+    request = ConfigurationReplication(Secondary(FakeServer()))._request()
+    assert {"service-intentions", "mesh", "jwt-provider", "workload-policy"} <= set(request.kinds or ())
+
+
 async def test_writes_go_to_the_primary_datacenter_and_come_back() -> None:
     primary = FakeServer()
     secondary = Secondary(primary)

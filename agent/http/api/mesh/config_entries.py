@@ -77,7 +77,7 @@ async def read(request: ApiRequest) -> ApiResponse:
     if not kind:
         return await request.answer(
             "ConfigEntry.ListAll",
-            ConfigEntryListAllRequest(knows_audit=True, **request.query_options()),
+            ConfigEntryListAllRequest(kinds=list(CONFIG_ENTRY_KINDS), knows_audit=True, **request.query_options()),
             lambda reply: request.json(_shown_list(reply.entries or []), reply),
         )
     if kind not in CONFIG_ENTRY_KINDS:
