@@ -41,6 +41,7 @@ from mesh.documents.state import (
 )
 from mesh.documents.translation import Entry
 from mesh.entries.defaults import keep_declared
+from mesh.entries.intentions import copy_intentions
 from mesh.entries.plan import (
     Change,
     PlanError,
@@ -132,6 +133,9 @@ class _Compilation:
         """Those of them that manual entries need."""
         self._unusable: dict[str, str] = {}
         """See `Baseline.unusable`."""
+        self._spellings = {_fold(key): key for key in all_entries if key.kind == EntryKind.SERVICE_INTENTIONS}
+        self._inherited: set[EntryKey] = set()
+        """New intentions whose manual part is copied from the entry that spells their destination in another case."""
 
     def run(self) -> Outcome:
         """Find the changes. Raises Rejected, TooFewDocuments."""
@@ -147,7 +151,8 @@ class _Compilation:
             generated, candidates = self._generate(self._documents), dict(self._documents)
             affected = self._find_affected(previous, generated) | unknown | self._dropped.keys()
             self._affected |= affected
-            if self._take_over_entries(generated, affected):
+            has_inherited = self._inherit_intentions(generated)
+            if self._take_over_entries(generated, affected) or has_inherited:
                 generated = self._generate(self._documents)
             if self._restore_refused(generated, previous):
                 continue
@@ -319,6 +324,27 @@ class _Compilation:
             return not entry.namespace and bool(self._submission.owner) and meta.get(OWNER) == self._submission.owner
         return meta.get(ORIGIN) == "kubernetes" and meta.get(MADE_IN, _cluster_name(source)) == _cluster_name(source)
 
+    def _find_other_spelling(self, key: EntryKey) -> EntryKey | None:
+        """Return the stored intentions whose destination differs only in case from that of new ones.
+
+        They cover all spellings only while they are alone: beside them, either entry could hide the other's denials.
+        """
+        return None if key in self._all_entries else self._spellings.get(_fold(key))
+
+    def _inherit_intentions(self, generated: GeneratedEntries) -> bool:
+        """Let a cluster's new intentions for `web` start from the manual ones for `Web`; returns whether any do.
+
+        Files are refused instead, but that would leave the denials of a cluster's documents without effect.
+        """
+        count = len(self._inherited)
+        for key in generated.entries.keys() - self._manual.keys() - self._inherited if self._submission.partly else ():
+            other = self._find_other_spelling(key)
+            entry = self._manual.get(other) if other and other not in self._state.records else None
+            if isinstance(entry, ServiceIntentionsConfigEntry) and key == _fold(key):
+                self._manual[key] = copy_intentions(entry, key.name)
+                self._inherited.add(key)
+        return len(self._inherited) > count
+
     def _take_over_entries(self, generated: GeneratedEntries, affected: AbstractSet[EntryKey]) -> bool:
         """Drop manual parts that documents replace now; returns whether that changes anything."""
         changed = False
@@ -403,6 +429,8 @@ class _Compilation:
                 self._problems.append(SubmissionProblem(None, "", f"{text}: {hint}"))
         for key in (state.entries.keys() | self._manual.keys()) - state.records.keys() - generated.entries.keys():
             by_hand = self._manual.get(key)
+            if key in self._inherited:  # Its documents were refused.
+                continue
             if by_hand is not state.entries.get(key):
                 desired[key] = by_hand
             elif submission.prune and submission.source != FILES and self._is_abandoned(by_hand):
@@ -494,6 +522,15 @@ class _Compilation:
         documented = {key: entry for key, entry in desired.items() if key in self._state.records and key in affected}
         desired = {key: entry for key, entry in desired.items() if entry is None or not self._is_stored(key, entry)}
 
+        clashes = {
+            key: f"its name differs only in case from {other}: use that spelling, or delete that entry first"
+            for key, entry in desired.items()
+            if entry is not None and key not in self._inherited and (other := self._find_other_spelling(key))
+            if desired.get(other, entry) is not None
+        }
+        if reasons := {key: reason for key, reason in clashes.items() if key in affected}:
+            raise PlanError(reasons, {})
+
         def plan_keys(keys: Iterable[EntryKey]) -> list[Change]:
             written = {key: entry for key in keys if (entry := desired[key]) is not None}
             return plan_changes(
@@ -509,6 +546,7 @@ class _Compilation:
             key
             for key in desired
             if key not in affected
+            and key not in clashes
             and (entry := desired[key] if desired[key] is not None else present.get(key)) is not None
             and self._may_write(entry)
         ]
@@ -676,6 +714,10 @@ class _Compilation:
             self._remaining,
             {key: row for key in affected if (row := desired.get(key) or state.entries.get(key)) is not None},
         )
+
+
+def _fold(key: EntryKey) -> EntryKey:
+    return key._replace(name=key.name.lower())
 
 
 def _meta(entry: ConfigEntry | None) -> dict[str, str]:

@@ -6,12 +6,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.documents.document import Document, Reference
+from mesh.documents.document import DENIES_MORE, Document, Reference
 from mesh.documents.draft import Denial, Draft, Translator
 from mesh.documents.intentions import HERE, origin_of
 from mesh.documents.names import Names
 from mesh.documents.namespaces import Struct, map_structs, to_labels
 from mesh.documents.stages import Fallback, Stages
+from mesh.entries.intentions import has_empty_conditions
 from mesh.entries.validation import normalize_entry
 from mesh.intentions import WILDCARD
 from mesh.naming import service_label
@@ -209,6 +210,22 @@ def _with_moved_callers(document: Document, entry: ServiceIntentionsConfigEntry)
     return msgspec.structs.replace(entry, sources=sources) if sources else entry
 
 
+def _without_empty_permissions(document: Document, entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Report what `check_unambiguous` refuses in files, and leave out the permissions that would allow everything."""
+    sources = []
+    for source in entry.sources or ():
+        if WILDCARD in source.peer and source.action != "allow":
+            document.note("spec.sources", f"has the peer {source.peer!r}, which matches no caller: name each peer")
+        permissions = source.permissions or []
+        kept = [item for item in permissions if item.action != "allow" or not has_empty_conditions(item)]
+        if len(kept) < len(permissions):
+            reason = f"has a permission for {source.name} whose lists are all empty, so it allows nothing"
+            document.note("spec.sources", reason, DENIES_MORE)
+            source = msgspec.structs.replace(source, permissions=kept or None, action=source.action if kept else "deny")
+        sources.append(source)
+    return msgspec.structs.replace(entry, sources=sources) if sources else entry
+
+
 def _read_entry(
     document: Document, value: dict[str, Any], field: str = "", namespace: str = "", validate: bool = False
 ) -> ConfigEntry:
@@ -218,6 +235,8 @@ def _read_entry(
             entry = _with_moved_callers(document, entry)
         if validate:
             normalize_entry(entry, has_namespaces([document]))
+        if isinstance(entry, ServiceIntentionsConfigEntry) and document.names.is_applied():
+            entry = _without_empty_permissions(document, entry)
     except RpcError as error:
         raise document.refuse(field, f"is not valid: {error.text}") from None
     except WeakError as error:

@@ -19,7 +19,7 @@ from mesh.documents.state import (
     Takeover,
 )
 from mesh.documents.translation import is_supported, read_reference, translate, translated_annotations
-from mesh.entries.intentions import check_sources_unqualified
+from mesh.entries.intentions import check_sources_unambiguous, check_sources_unqualified
 from mesh.exports import ONLY_IN_PRIMARY
 from model.codec.wire import MAX_DEPTH, is_nested_deeper
 from model.errors import RpcError
@@ -177,10 +177,13 @@ class _SubmissionParser:
             self._refuse(position, reference, "is defined more than once")
             return
         self._positions[self._body.source, reference] = position
-        if reference.kind in INTENTION_KINDS and NAMESPACES_IN_JSON.get():
+        if reference.kind in INTENTION_KINDS and (self._body.source == FILES or NAMESPACES_IN_JSON.get()):
             try:
                 for entry in translate([value]).entries:
-                    check_sources_unqualified(entry.entry)
+                    if self._body.source == FILES:  # Those of a cluster are narrowed when they are translated.
+                        check_sources_unambiguous(entry.entry)
+                    if NAMESPACES_IN_JSON.get():
+                        check_sources_unqualified(entry.entry)
             except RpcError as error:
                 self._refuse(position, reference, f"is not valid: {error.text}")
                 return

@@ -17,7 +17,7 @@ from model.kinds import EntryKind
 from model.namespaces import ANY_NAMESPACE, check_name, split_namespace
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
-from model.structs.intentions import IntentionMutation, SourceIntention
+from model.structs.intentions import IntentionMutation, IntentionPermission, SourceIntention
 
 Entry = ServiceIntentionsConfigEntry
 Check = Callable[[str, bool, Entry], None]
@@ -131,6 +131,15 @@ def _without_ids(entry: Entry, written: ServiceRef) -> Entry:
     return msgspec.structs.replace(entry, sources=sources)
 
 
+def copy_intentions(entry: Entry, name: str) -> Entry:
+    """Return a new entry with the same intentions for another destination. IDs stay with the original."""
+    sources = [
+        msgspec.structs.replace(item, legacy_id="", legacy_meta=None, legacy_create_time=None, legacy_update_time=None)
+        for item in entry.sources or ()
+    ]
+    return msgspec.structs.replace(entry, name=name, sources=sources, modify_index=0)
+
+
 def check_unqualified(field: str, name: str, namespace: str) -> None:
     """Raise RpcError for a source written `NAMESPACE/NAME`, as commands spell it: it would match no such caller.
 
@@ -154,8 +163,19 @@ def check_unambiguous(source: SourceIntention, prefix: str) -> None:
     if WILDCARD in source.peer and source.action != "allow":  # It matches no peer.
         raise RpcError(f"{prefix}Peer: cannot use wildcard '*' in peer")
     for number, permission in enumerate(source.permissions or ()):
-        if permission.http is not None and not any(msgspec.structs.astuple(permission.http)):  # It matches all calls.
+        if has_empty_conditions(permission):
             raise RpcError(f"{prefix}Permissions[{number}].HTTP should not be empty")
+
+
+def check_sources_unambiguous(entry: object) -> None:
+    """Apply `check_unambiguous` to an entry, if it has intentions."""
+    for number, source in enumerate((entry.sources if isinstance(entry, Entry) else None) or ()):
+        check_unambiguous(source, f"Sources[{number}].")
+
+
+def has_empty_conditions(permission: IntentionPermission) -> bool:
+    """Return whether a permission has nothing but empty lists in `HTTP`, and so matches all requests."""
+    return permission.http is not None and not any(msgspec.structs.astuple(permission.http))
 
 
 def check_entry(entry: Entry) -> None:

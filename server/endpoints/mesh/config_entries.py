@@ -9,8 +9,9 @@ from typing import Any
 import msgspec
 
 from eventloop.imports import import_in_thread
+from mesh.documents.rows import record_key
 from mesh.entries.defaults import check_proxy_defaults_name, keep_declared
-from mesh.entries.intentions import check_sources_unqualified, check_unambiguous
+from mesh.entries.intentions import check_sources_unambiguous, check_sources_unqualified
 from mesh.entries.references import Conflict
 from mesh.entries.sameness_groups import find_group_references
 from mesh.entries.validation import check_namespace, normalize_entry
@@ -19,18 +20,18 @@ from mesh.extensions.rules import decode_arguments
 from mesh.services import central_defaults
 from mesh.services.upstream_settings import list_requested, to_requested_form
 from model.budget import charge_by_size
-from model.errors import RpcError
+from model.errors import PermissionDenied, RpcError
 from model.feature_gates import INHERIT_EXPOSED_PATHS
 from model.go.weak_decode import format_errors
-from model.kinds import CHAIN_KINDS, LINKING_KINDS, SHARED_KINDS, EntryKind
+from model.kinds import LINKING_KINDS, SERVICE_ENTRY_KINDS, SHARED_KINDS, EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored
 from model.store.watches import Watch
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import (
     GlobalRateLimitConfigEntry,
     ProxyConfigEntry,
     ServiceConfigEntry,
-    ServiceIntentionsConfigEntry,
     TrustDomainConfigEntry,
 )
 from model.structs.config_rpc import (
@@ -79,18 +80,26 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     """Write an entry in the place of the one with its name in any case; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
-    store, op = context.fsm.store, "upsert-cas" if args.op == "upsert-cas" else "upsert"
+    store = context.fsm.store
+    args = msgspec.structs.replace(args, op="upsert-cas" if args.op == "upsert-cas" else "upsert")
     entry, authz = _place_entry(context, args)
-    for number, source in enumerate((entry.sources or ()) if isinstance(entry, ServiceIntentionsConfigEntry) else ()):
-        check_unambiguous(source, f"Sources[{number}].")
-    spelled_as_stored = _as_stored(store, authz, entry)
+    check_sources_unambiguous(entry)
+    try:
+        spelled_as_stored = _as_stored(store, authz, entry)
+    except PermissionDenied:  # Otherwise the owner of `Web` could keep that of `web` from writing any entry.
+        spelled_as_stored = entry
     if spelled_as_stored is entry:
-        return await write_as_named(context, msgspec.structs.replace(args, op=op))
-    if op == "upsert-cas" or not _needs_its_spelling(store, entry, spelled_as_stored.name):
-        return await write_as_named(context, msgspec.structs.replace(args, op=op, entry=spelled_as_stored))
-    await write_as_named(context, msgspec.structs.replace(args, op=op))
+        return await write_as_named(context, args)
+    old = store.config_entries.rows.get(entry_key(spelled_as_stored))
+    assert old is not None
+    is_outdated = args.op == "upsert-cas" and entry.modify_index != old.modify_index
+    if is_outdated or _keeps_stored_name(store, entry.name, entry_key(old)):
+        return await write_as_named(context, msgspec.structs.replace(args, entry=spelled_as_stored))
+    renamed = msgspec.structs.replace(keep_declared(entry, old), modify_index=0)
+    if not await write_as_named(context, msgspec.structs.replace(args, entry=renamed)):
+        return False
     with contextlib.suppress(Conflict):  # It stays while other entries depend on it.
-        await _write(context, authz, ConfigEntryRequest("delete", context.datacenter, spelled_as_stored))
+        await _write(context, authz, ConfigEntryRequest("delete-cas", context.datacenter, old))
     return True
 
 
@@ -105,10 +114,21 @@ def _as_stored(store: Store, authz: Authorizer, entry: Any) -> Any:
     return renamed
 
 
-def _needs_its_spelling(store: Store, entry: Any, stored_name: str) -> bool:
-    """Return whether an entry is spelled like its service, to which it would not apply under the stored name."""
-    is_exact = kind_of(entry) in (*CHAIN_KINDS, *LINKING_KINDS, EntryKind.API_GATEWAY)
-    return is_exact and store.catalog.within(entry.namespace).service_spelling(stored_name) == entry.name
+def _keeps_stored_name(store: Store, name: str, stored: EntryKey) -> bool:
+    """Return whether an entry keeps its name when it is written as `name`: what relies on it needs the exact one."""
+    if stored.kind not in (*SERVICE_ENTRY_KINDS, *LINKING_KINDS, EntryKind.API_GATEWAY):
+        return True
+    catalog, entries = store.catalog.within(stored.namespace), store.config_entries
+    if catalog.service_spelling(name) == name and catalog.service_instances(name)[0]:
+        return False
+    other_keys = (stored._replace(kind=kind) for kind in SERVICE_ENTRY_KINDS if kind != stored.kind)
+    return bool(
+        stored.kind == EntryKind.API_GATEWAY
+        or catalog.service_instances(name)[0]
+        or store.metadata.value(record_key(stored))
+        or entries.leading_to(ServiceRef(stored.name, stored.namespace))
+        or any(key in entries.rows for key in other_keys)
+    )
 
 
 async def write_as_named(context: Context, args: ConfigEntryRequest, checks_audit: bool = True) -> bool:
@@ -277,6 +297,7 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
 def _for_reply(store: Store, entries: list[Any]) -> list[Any]:
     """Return entries as a list shows them. One may have thousands of sources or routes."""
     charge_by_size(entries)
+    entries = sorted(entries, key=lambda entry: (kind_of(entry), entry_name(entry).lower()))
     return [with_hash(restore_dialect(store, entry)) for entry in entries]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.entries.intentions import check_unambiguous, check_unqualified, find
+from mesh.entries.intentions import check_unambiguous, check_unqualified, copy_intentions, find
 from mesh.entries.permissions import uppercase_methods
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
@@ -16,11 +16,13 @@ from model.budget import charge
 from model.errors import IntentionNotFound, MalformedId, PermissionDenied, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
+from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, spelled, stored
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import (
     IndexedIntentionMatches,
     IndexedIntentions,
@@ -36,7 +38,7 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
 from server.compat.dialects import restore_permissions
 from server.compat.newer_fields import require_known_fields
-from server.endpoints.mesh.entry_changes import change_intention
+from server.endpoints.mesh.entry_changes import change_intention, write_entry
 from server.endpoints.mesh.entry_rights import require_destination
 from server.endpoints.mesh.policies import calls_from, deny_all_callers, instances_of, policies_of, substitute_denials
 from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
@@ -307,10 +309,17 @@ async def apply(context: Context, args: IntentionRequest) -> str:
         args.intention, source_ns=spelled(source.namespace), destination_ns=spelled(destination.namespace)
     )
     is_by_id = args.op in ("update", "delete") and bool(intention.id)
+    inherited = None
     if intention.destination_name or not is_by_id:
         _require_write(authz, destination)
-        destination = _as_stored(store, destination)
-        _require_write(authz, destination)  # Rules distinguish the two spellings.
+        as_stored = _as_stored(store, destination)
+        may_write = authz.within(as_stored.namespace).allowed("intention", "write", as_stored.name)
+        if not may_write and args.op in ("create", "upsert"):  # Rules distinguish the two spellings.
+            key = EntryKey(EntryKind.SERVICE_INTENTIONS, as_stored.name, as_stored.namespace)
+            inherited = store.config_entries.rows.get(key)
+        else:
+            destination = as_stored
+            _require_write(authz, destination)
         intention = msgspec.structs.replace(intention, destination_name=destination.name)
     if args.op in ("create", "upsert"):
         require_destination(store, authz.within(destination.namespace), destination)
@@ -330,6 +339,9 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     require_known_fields(context, intention)
     mutation = create_mutation(context, intention)
     request = IntentionRequest(op=args.op, datacenter=args.datacenter or context.datacenter, mutation=mutation)
+    if inherited is not None:  # The intentions to `Web` have applied to `web`, so its own entry starts as a copy.
+        copy = copy_intentions(inherited, destination.name)
+        await write_entry(context, ConfigEntryRequest("upsert-cas", request.datacenter, copy))
     await change_intention(context, request)
     return mutation.value.legacy_id if mutation.value is not None else ""
 

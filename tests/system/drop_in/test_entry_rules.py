@@ -77,6 +77,8 @@ def test_settings_for_upstreams_are_normalized(server):
 
 
 def test_an_entry_is_found_replaced_and_deleted_in_any_case(server):
+    server.put("agent/service/register", {"Name": "cased"})
+    server.until(lambda: server.get("catalog/service/cased"))
     server.write_entry("service-defaults", "cased", Protocol="grpc")
     assert server.get("config/service-defaults/CASED")["Protocol"] == "grpc"
     assert server.get("config/proxy-defaults/Global")["Name"] == "global"
@@ -116,8 +118,9 @@ def test_another_spelling_needs_permission_for_the_stored_one(lictor_only, lab):
     server.write_entry("service-defaults", "web", Protocol="grpc")
     token = server.create_token('service "WEB" { policy = "write" }')
     assert server.send("GET", "config/service-defaults/WEB", token=token).status == 404
-    assert server.send("PUT", "config", {"Kind": "service-defaults", "Name": "WEB"}, token).status == 403
     assert server.send("DELETE", "config/service-defaults/WEB", token=token).status == 403
+    server.put("config", {"Kind": "service-defaults", "Name": "WEB"}, token)
+    assert server.get("config/service-defaults/web")["Protocol"] == "grpc"
 
 
 def test_nested_splits_round_up_and_the_last_change_of_a_header_wins(server):
