@@ -21,6 +21,7 @@ IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
 INHERIT_EXPOSED_PATHS: Final = "inherit-exposed-paths"
 LOCALIZED_DNS: Final = "localized-dns"
 NAMESPACES: Final = "namespaces"
+NARROW_EXTENSIONS: Final = "narrow-extensions"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 SHARED_EXPORTS: Final = "peering-shared-exports"
@@ -45,6 +46,12 @@ FEATURES: Final = {
         "namespaces",
         can_be_disabled=False,
         is_default=False,
+    ),
+    NARROW_EXTENSIONS: Feature(
+        "Gateways inherit none of Consul's extensions, and Wasm needs the exact protocol of its service",
+        "mesh",
+        is_default=False,
+        is_default_when_new=True,
     ),
     FULL_EXPORTS: Feature(
         "Peers see the details of nodes, and their calls follow routers, redirects and terminating gateways",

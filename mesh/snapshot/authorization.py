@@ -160,6 +160,8 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
     if problem := provider_problem(entry):
         draft.add_problem(f"the jwt-provider {name} verifies no token: {problem}")
         return JwtProvider(name, "")
+    if not entry.issuer:
+        draft.add_problem(f"the jwt-provider {name} has no Issuer, which an intention needs to allow its tokens")
     keys = entry.json_web_key_set.remote if entry.json_web_key_set is not None else None
     tls = keys.jwks_cluster.tls_certificates if keys is not None and keys.jwks_cluster is not None else None
     if tls is not None and tls.ca_certificate_provider_instance is not None:

@@ -38,12 +38,12 @@ from mesh.snapshot.dependencies import Defaults, EnabledFeatures, Endpoints, Ent
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from mesh.snapshot.settings import Settings
+from model.feature_gates import NARROW_EXTENSIONS
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.namespaces import resolve
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
-NARROW_EXTENSIONS = "narrow-extensions"
 _FOR_SIDECARS = (ExtAuthz, Lua, PropertyOverride, Wasm)
 
 

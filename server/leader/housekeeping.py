@@ -12,7 +12,7 @@ from model.codec.wire import pack_builtins, to_wire
 from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FULL_EXPORTS
+from model.feature_gates import FULL_EXPORTS, NARROW_EXTENSIONS
 from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
@@ -83,8 +83,8 @@ class Housekeeping:
         """Write the markers of this version's features, and autopilot's initial settings, unless they exist."""
         context = self._context
         store = context.fsm.store
-        if context.fsm.last_type_byte & FROM_CONSUL:  # This is the takeover, and Consul has exported all that.
-            await enable_by_default(context, FULL_EXPORTS)
+        if context.fsm.last_type_byte & FROM_CONSUL:  # This is the takeover, and Consul has worked that way.
+            await enable_by_default(context, FULL_EXPORTS, NARROW_EXTENSIONS)
         if store.autopilot.config is None:
             if not len(store.catalog.nodes):  # Neither upgraded nor taken over nor restored.
                 await set_new_defaults(context)

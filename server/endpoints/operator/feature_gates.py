@@ -3,10 +3,10 @@
 import json
 from typing import Final
 
-from model.commands import CommandType
+from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES, NAMESPACES
+from model.feature_gates import FEATURES, NAMESPACES, NARROW_EXTENSIONS
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
@@ -90,6 +90,8 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
     authorizer(context, args)
     store = context.fsm.store
     names = [name for name in FEATURES if is_enabled(store, name)]
+    if context.fsm.last_type_byte & FROM_CONSUL and NARROW_EXTENSIONS not in names:  # Consul's server still leads.
+        names.append(NARROW_EXTENSIONS)
     return IndexedFeatureNames(names=names, index=_find_index(store, watch))
 
 

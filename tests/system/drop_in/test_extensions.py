@@ -123,3 +123,21 @@ def test_an_empty_body_setting_and_variables_in_headers_are_accepted(server, mes
         service = mesh.service("checked")
         until(lambda: ask(ports["checked"])[0] == 200 and service.headers.get("x-attempt") == "1")
         assert authorizer.requests
+
+
+def test_a_gateway_inherits_no_script_from_the_global_defaults(lab):
+    server = lab.start_server()
+    script = 'function envoy_on_request(handle) handle:respond({[":status"] = "418"}, "") end'
+    lua = {"Name": "builtin/lua", "Arguments": {"Listener": "outbound", "Script": script}}
+    server.write_entry("proxy-defaults", "global", Config={"protocol": "http"}, EnvoyExtensions=[lua])
+    public, own, upstream = free_ports(3)
+    listener = {"Port": public, "Protocol": "http", "Services": [{"Name": "shop", "Hosts": ["shop.example"]}]}
+    server.write_entry("ingress-gateway", "edge", Listeners=[listener])
+    server.put(
+        "agent/service/register", {"Kind": "ingress-gateway", "Name": "edge", "Address": "127.0.0.1", "Port": own}
+    )
+    with Mesh(server, server.folder / "mesh") as mesh:
+        mesh.service("shop", proxy={"Upstreams": [{"DestinationName": "other", "LocalBindPort": upstream}]})
+        mesh.envoy("edge", "-proxy-id=edge")
+        until(lambda: ask(upstream)[0] == 418)
+        until(lambda: ask(public, host="shop.example") == (200, "shop"))

@@ -84,6 +84,10 @@ def check_entry(raw: dict[str, Any]) -> Iterator[Finding]:
         )
     except (WeakError, RpcError) as error:
         yield Finding(MUST, subject, f"lictor would refuse this configuration entry: {error}", "Change or remove it.")
+    for extension in raw.get("EnvoyExtensions") or ():
+        if extension.get("ConsulVersion") or extension.get("EnvoyVersion"):
+            text = f"lictor skips {extension.get('Name')} unless its versions match; Consul 1.16.4 always applies it"
+            yield Finding(DIFFERS, subject, text, "Remove ConsulVersion and EnvoyVersion if it must always apply.")
 
 
 def check_auth_methods(methods: Iterable[dict[str, Any]]) -> Iterator[Finding]:

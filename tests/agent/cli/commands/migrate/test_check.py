@@ -68,6 +68,12 @@ def test_entries_that_lictor_would_refuse_are_named_with_the_reason() -> None:
     assert "invalid config entry kind" in refused.text
 
 
+def test_an_extension_that_may_be_skipped_is_named() -> None:
+    lua = {"Name": "builtin/lua", "EnvoyVersion": "~> 1.26.0", "Arguments": {"Listener": "inbound", "Script": "--"}}
+    [finding] = migration_findings.check_entry({"Kind": "service-defaults", "Name": "web", "EnvoyExtensions": [lua]})
+    assert (finding.level, "builtin/lua" in finding.text) == (DIFFERS, True)
+
+
 def test_the_exit_code_shows_whether_migration_is_blocked() -> None:
     assert migration_findings.exit_code([]) == migration_findings.exit_code([Finding(DIFFERS, "", "")]) == 0
     assert migration_findings.exit_code([Finding(UNKNOWN, "", "")]) == 1
