@@ -14,8 +14,11 @@ class Feature(NamedTuple):
     stage: str = "stable"
     is_default_when_new: bool = False
     """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""
+    is_as_in_consul: bool = False
+    """Whether Consul works that way, so that taking over from its servers enables it."""
 
 
+EXACT_CLAIMS: Final = "exact-jwt-claims"
 FULL_EXPORTS: Final = "peering-full-exports"
 IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
 INHERIT_EXPOSED_PATHS: Final = "inherit-exposed-paths"
@@ -29,11 +32,19 @@ FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
     ),
+    EXACT_CLAIMS: Feature(
+        "Intentions allow a JWT only if its provider has an issuer, and its claims are strings",
+        "mesh",
+        is_default=False,
+        is_default_when_new=True,
+        is_as_in_consul=True,
+    ),
     INHERIT_EXPOSED_PATHS: Feature(
         "A proxy that exposes only checks, or only paths, inherits the other from its defaults",
         "mesh",
         is_default=False,
         is_default_when_new=True,
+        is_as_in_consul=True,
     ),
     LOCALIZED_DNS: Feature(
         "Envoys beside consul-dataplane resolve the virtual names of their upstreams",
@@ -52,18 +63,21 @@ FEATURES: Final = {
         "mesh",
         is_default=False,
         is_default_when_new=True,
+        is_as_in_consul=True,
     ),
     FULL_EXPORTS: Feature(
         "Peers see the details of nodes, and their calls follow routers, redirects and terminating gateways",
         "peering",
         is_default=False,
         is_default_when_new=True,
+        is_as_in_consul=True,
     ),
     IMPORTS_FOR_WRITERS: Feature(
         "A token that may write a service reads all imported services and nodes",
         "peering",
         is_default=False,
         is_default_when_new=True,
+        is_as_in_consul=True,
     ),
     PEERED_PORTS: Feature("Peers reach the named ports of exported services", "peering"),
     SHARED_EXPORTS: Feature(
@@ -76,3 +90,5 @@ FEATURES: Final = {
         is_default_when_new=True,
     ),
 }
+GATES_OF_PROXIES: Final = (EXACT_CLAIMS, NARROW_EXTENSIONS)
+"""The gates that only proxies obey, and that count as enabled as long as a server of Consul leads."""

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TypeVar
 
 import msgspec
 
@@ -18,6 +19,8 @@ from model.namespaces import spelled
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission
 from model.structs.workload_policy import PolicyAuthorization, PolicyCondition, PolicyRule, WorkloadPolicyConfigEntry
+
+_WithTokens = TypeVar("_WithTokens", Rule, Permission)
 
 
 def with_policies(authorization: Authorization, entries: Policies, ports: Mapping[str, int]) -> Authorization:
@@ -86,6 +89,18 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
             jwt=jwt_requirements(intention.jwt, is_exact=not has_kubernetes_dialect(intention)),
         )
         for intention in ordered
+    )
+
+
+def with_loose_claims(rules: Iterable[Rule]) -> tuple[Rule, ...]:
+    """Return rules that accept any issuer, and lists as claims, as they did before 0.9."""
+
+    def loosen(part: _WithTokens) -> _WithTokens:
+        tokens = tuple(msgspec.structs.replace(token, is_exact=False) for token in part.jwt)
+        return msgspec.structs.replace(part, jwt=tokens)
+
+    return tuple(
+        msgspec.structs.replace(loosen(rule), permissions=tuple(map(loosen, rule.permissions))) for rule in rules
     )
 
 

@@ -10,12 +10,13 @@ from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
-from mesh.policies.rules import derive, named_ports, with_policies
+from mesh.policies.rules import derive, named_ports, with_loose_claims, with_policies
 from mesh.policies.selection import Policies, Workload, workload_of
 from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
+from model.feature_gates import EXACT_CLAIMS
 from model.go.json import to_json
 from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind, ServiceKind
@@ -38,6 +39,8 @@ def compose_authorization(
     rules, has_namespaces, entries, audit_rules = draft.rules(workload or Workload(service, namespace))
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
+    if provider_names and not draft.has_gate(EXACT_CLAIMS, if_unknown=True):
+        rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
     bundles = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
     peers = [bundle for bundle in bundles if bundle.roots]
     draft.peers.update((peer.peer, peer) for peer in peers)
@@ -160,7 +163,7 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
     if problem := provider_problem(entry):
         draft.add_problem(f"the jwt-provider {name} verifies no token: {problem}")
         return JwtProvider(name, "")
-    if not entry.issuer:
+    if not entry.issuer and draft.has_gate(EXACT_CLAIMS, if_unknown=True):
         draft.add_problem(f"the jwt-provider {name} has no Issuer, which an intention needs to allow its tokens")
     keys = entry.json_web_key_set.remote if entry.json_web_key_set is not None else None
     tls = keys.jwks_cluster.tls_certificates if keys is not None and keys.jwks_cluster is not None else None

@@ -22,6 +22,7 @@ from mesh.snapshot.calls.shared_parts import SharedCalls
 from mesh.snapshot.dependencies import (
     Chain,
     Dependency,
+    EnabledFeatures,
     Endpoints,
     Entry,
     Instances,
@@ -277,6 +278,13 @@ class Draft:
             self.add_problem(result.reason)
             return None
         return result
+
+    def has_gate(self, name: str, if_unknown: bool) -> bool:
+        """Return whether one of the `GATES_OF_PROXIES` is enabled. Consul's servers name no features."""
+        features = self.require(EnabledFeatures(self.datacenter))
+        if features is None:
+            return if_unknown
+        return name in features or not features
 
     def entry(self, kind: str, name: str, named: str = "") -> Any:
         """Return a configuration entry, or None; it is in the proxy's namespace unless another is `named`."""

@@ -34,7 +34,7 @@ from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.requests import WeightedCluster
 from mesh.services.central_defaults import ENVOY_EXTENSIONS, PORT_PROTOCOLS
 from mesh.snapshot.calls.requests import require_calls
-from mesh.snapshot.dependencies import Defaults, EnabledFeatures, Endpoints, Entry, GatewayServices, PluginModule
+from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices, PluginModule
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from mesh.snapshot.settings import Settings
@@ -69,9 +69,8 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
 
 
 def _has_narrow_extensions(draft: Draft) -> bool:
-    """Return whether Consul's extensions apply only where they do in Consul, whose servers name no features."""
-    features = draft.require(EnabledFeatures(draft.datacenter))
-    return features is not None and (NARROW_EXTENSIONS in features or not features)
+    """Return whether Consul's extensions apply only where they do in Consul."""
+    return draft.has_gate(NARROW_EXTENSIONS, if_unknown=False)
 
 
 def _list_own_extensions(draft: Draft) -> list[EnvoyExtension]:
@@ -88,8 +87,8 @@ def _list_own_extensions(draft: Draft) -> list[EnvoyExtension]:
 
 
 def _is_for_other_protocol(draft: Draft, extension: EnvoyExtension) -> bool:
-    """Return whether a sidecar skips a Wasm plugin, because its service does not have exactly that protocol."""
-    if KINDS.get(extension.name) is not Wasm or draft.service.kind != CONNECT_PROXY:
+    """Return whether a sidecar skips an optional Wasm plugin, as its service does not have exactly that protocol."""
+    if KINDS.get(extension.name) is not Wasm or draft.service.kind != CONNECT_PROXY or extension.required:
         return False
     wanted, own = Settings(extension.arguments, "", lambda _: None).protocol, draft.settings.protocol
     if wanted in (own, *draft.settings.section(PORT_PROTOCOLS).items().values()) or not _has_narrow_extensions(draft):

@@ -111,7 +111,7 @@ class UpstreamOptions(NamedTuple):
     dialed: int = 0
     """The port number of calls that were redirected to the proxy on their way to an external host."""
     relay_targets: frozenset[str] | None = None
-    """For a mesh gateway that relays a peer's requests: the IDs of the only targets that get any,."""
+    """For a mesh gateway that relays a peer's requests: the IDs of the only targets that get any."""
 
 
 def parse_upstream_options(settings: Settings) -> UpstreamOptions:

@@ -9,17 +9,16 @@ import time
 from collections import deque
 
 from model.codec.wire import pack_builtins, to_wire
-from model.commands import FROM_CONSUL, CommandType
+from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FULL_EXPORTS, NARROW_EXTENSIONS
 from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import require_current_servers
 from server.endpoints.kv.sessions import expire
-from server.endpoints.operator.feature_gates import enable_by_default, set_new_defaults
+from server.endpoints.operator.feature_gates import set_consuls_defaults, set_new_defaults
 from server.endpoints.operator.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
 from server.query.context import Context
@@ -83,8 +82,7 @@ class Housekeeping:
         """Write the markers of this version's features, and autopilot's initial settings, unless they exist."""
         context = self._context
         store = context.fsm.store
-        if context.fsm.last_type_byte & FROM_CONSUL:  # This is the takeover, and Consul has worked that way.
-            await enable_by_default(context, FULL_EXPORTS, NARROW_EXTENSIONS)
+        await set_consuls_defaults(context)
         if store.autopilot.config is None:
             if not len(store.catalog.nodes):  # Neither upgraded nor taken over nor restored.
                 await set_new_defaults(context)

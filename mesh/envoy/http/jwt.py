@@ -42,8 +42,6 @@ CLAIM_HEADERS = (1, 25)
 _NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
 _KEYS_TIMEOUT = 15.0
 """Default seconds for fetching keys."""
-_MAX_CLOCK_SKEW = 60
-"""Seconds; Consul's proxies allow this much, whatever the provider says."""
 _ALLOW_INVALID = "allow_missing_or_failed"
 _PREFLIGHT = {
     "prefix": "/",
@@ -209,7 +207,7 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
         issuer=entry.issuer,
         audiences=entry.audiences,
         payload_in_metadata=_payload_key(entry.name),
-        clock_skew_seconds=min(entry.clock_skew_seconds, _MAX_CLOCK_SKEW),
+        clock_skew_seconds=entry.clock_skew_seconds,
         forward=entry.forward_token,
     )
     for location in entry.locations or ():

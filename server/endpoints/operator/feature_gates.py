@@ -6,7 +6,7 @@ from typing import Final
 from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES, NAMESPACES, NARROW_EXTENSIONS
+from model.feature_gates import FEATURES, GATES_OF_PROXIES, NAMESPACES
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
@@ -34,10 +34,16 @@ MIN_VERSION: Final = "1.16.4"
 
 async def set_new_defaults(context: Context) -> None:
     """Enable by default the features that are for new datacenters. Only the first leader calls it."""
-    await enable_by_default(context, *(name for name, feature in FEATURES.items() if feature.is_default_when_new))
+    await _enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_default_when_new])
 
 
-async def enable_by_default(context: Context, *names: str) -> None:
+async def set_consuls_defaults(context: Context) -> None:
+    """Enable by default the features that Consul has, if its server has led until now. Raises RaftError."""
+    if context.fsm.last_type_byte & FROM_CONSUL:
+        await _enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_as_in_consul])
+
+
+async def _enable_by_default(context: Context, names: list[str]) -> None:
     """Enable features in this datacenter, unless an operator has disabled them. Raises RaftError."""
     earlier = (context.fsm.store.metadata.value(NEW_DEFAULTS) or "").split()
     entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=" ".join(dict.fromkeys((*earlier, *names))))
@@ -89,9 +95,8 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
     """Return the names of the enabled features, which any valid token may read: proxies depend on them."""
     authorizer(context, args)
     store = context.fsm.store
-    names = [name for name in FEATURES if is_enabled(store, name)]
-    if context.fsm.last_type_byte & FROM_CONSUL and NARROW_EXTENSIONS not in names:  # Consul's server still leads.
-        names.append(NARROW_EXTENSIONS)
+    implied = GATES_OF_PROXIES if context.fsm.last_type_byte & FROM_CONSUL else ()
+    names = [name for name in FEATURES if name in implied or is_enabled(store, name)]
     return IndexedFeatureNames(names=names, index=_find_index(store, watch))
 
 

@@ -91,6 +91,14 @@ async def test_a_narrow_plugin_needs_the_protocol_of_its_service(own, wanted, ap
     assert (bool(snapshot.extensions), bool(snapshot.problems)) == (applies, is_reported)
 
 
+async def test_a_required_plugin_is_not_skipped_for_its_protocol():
+    world = GatedWorld()
+    world.features = frozenset(["narrow-extensions"])
+    required = {**plugin("http"), "Required": True}
+    await world.write(Kind="service-defaults", Name="web", Protocol="grpc", EnvoyExtensions=[required])
+    assert (await world.compose(await world.sidecar("web"))).extensions
+
+
 @pytest.mark.parametrize("text", ["{", "[1]", "null"])
 async def test_an_unusable_log_format_leaves_the_listeners(text):
     world = World()

@@ -6,6 +6,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.dialects import DIALECT, KUBERNETES, with_kubernetes_dialect
 from mesh.envoy.policies.access import access_rules
+from model.feature_gates import EXACT_CLAIMS
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
 
@@ -14,6 +15,7 @@ TOKEN = {"Providers": [{"Name": "login", "VerifyClaims": [{"Path": ["role"], "Va
 
 async def write_permission(action, issuer_name, meta=None):
     world = World()
+    await world.server.call("Operator.FeatureGateSet", name=EXACT_CLAIMS, enabled=True)
     world.default_allow = action == "deny"
     await world.write(**{**issuer("login")[0], "Issuer": issuer_name})
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
@@ -37,6 +39,13 @@ async def test_only_consuls_allowances_are_exact(action, issuer_name, meta, matc
     (table,) = (await world.compose(await world.sidecar("web"))).routes
     text = str(access_rules(table.authorization, http=True))
     assert ['"admin"' in text, "list_match" in text] == ["string_match" in matchers, "list_match" in matchers]
+
+
+async def test_an_upgraded_datacenter_still_allows_lists_from_any_issuer():
+    world = await write_permission("allow", "")
+    await world.server.call("Operator.FeatureGateSet", name=EXACT_CLAIMS, enabled=False)
+    (table,) = (await world.compose(await world.sidecar("web"))).routes
+    assert "list_match" in str(access_rules(table.authorization, http=True))
 
 
 async def test_translated_intentions_with_claims_get_the_dialect():

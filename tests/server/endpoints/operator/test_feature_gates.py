@@ -2,9 +2,11 @@
 
 import pytest
 
+from model.commands import FROM_CONSUL
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import (
+    EXACT_CLAIMS,
     FEATURES,
     FULL_EXPORTS,
     IMPORTS_FOR_WRITERS,
@@ -17,7 +19,7 @@ from model.feature_gates import (
     SHARED_EXPORTS,
 )
 from model.structs.operator import FeatureGate
-from server.endpoints.operator.feature_gates import is_enabled
+from server.endpoints.operator.feature_gates import is_enabled, set_consuls_defaults
 from server.query.context import ServerMember
 from tests.mesh.snapshot.world import World
 from tests.server.endpoints.fake import FakeServer
@@ -35,6 +37,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
     assert [row.name for row in gates if not row.effective_enabled] == [
+        EXACT_CLAIMS,
         INHERIT_EXPOSED_PATHS,
         LOCALIZED_DNS,
         NAMESPACES,
@@ -107,3 +110,27 @@ async def test_an_upgraded_datacenter_exposes_no_further_paths_until_its_gate_is
     await world.server.call("Operator.FeatureGateSet", name=INHERIT_EXPOSED_PATHS, enabled=True)
     assert (await world.server.call("ConfigEntry.ResolveServiceConfig", name="web")).index > before.index
     assert [len((await world.compose(proxy)).listeners) for proxy in proxies] == [2, 2]
+
+
+async def test_only_a_takeover_from_consul_enables_the_features_that_consul_has() -> None:
+    server = FakeServer()
+
+    async def list_enabled() -> set[str]:
+        return set((await server.call("Operator.EnabledFeatures")).names)
+
+    before = await list_enabled()
+    await set_consuls_defaults(server)
+    assert await list_enabled() == before
+    server.fsm.last_type_byte = FROM_CONSUL
+    await set_consuls_defaults(server)
+    assert not server.fsm.last_type_byte & FROM_CONSUL
+    assert await list_enabled() - before == {
+        *(EXACT_CLAIMS, NARROW_EXTENSIONS, INHERIT_EXPOSED_PATHS),
+        *(FULL_EXPORTS, IMPORTS_FOR_WRITERS),
+    }
+
+
+async def test_proxies_work_as_in_consul_while_its_server_leads() -> None:
+    server = FakeServer()
+    server.fsm.last_type_byte = FROM_CONSUL
+    assert {EXACT_CLAIMS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
