@@ -34,16 +34,16 @@ MIN_VERSION: Final = "1.16.4"
 
 async def set_new_defaults(context: Context) -> None:
     """Enable by default the features that are for new datacenters. Only the first leader calls it."""
-    await _enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_default_when_new])
+    await enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_default_when_new])
 
 
 async def set_consuls_defaults(context: Context) -> None:
     """Enable by default the features that Consul has, if its server has led until now. Raises RaftError."""
     if context.fsm.last_type_byte & FROM_CONSUL:
-        await _enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_as_in_consul])
+        await enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_as_in_consul])
 
 
-async def _enable_by_default(context: Context, names: list[str]) -> None:
+async def enable_by_default(context: Context, names: list[str]) -> None:
     """Enable features in this datacenter, unless an operator has disabled them. Raises RaftError."""
     earlier = (context.fsm.store.metadata.value(NEW_DEFAULTS) or "").split()
     entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=" ".join(dict.fromkeys((*earlier, *names))))
