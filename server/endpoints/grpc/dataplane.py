@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from mesh.envoy.log_format import admin_log
 from model.codec.protobuf import Message
 from model.errors import RpcError
-from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
+from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, SERF_HEALTH, ServiceKind
 from model.namespaces import DEFAULT_PARTITION, Stored, is_valid_name, partition_problem, resolve, spelled
 from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
@@ -205,10 +205,14 @@ def _access_logs(logs: AccessLogsConfig) -> list[str]:
 
 
 def find_live_servers(store: Store, watch: Watch | None) -> list[CheckServiceNode]:
-    """Return the servers that the leader last saw alive."""
+    """Return the servers that the leader last saw alive. Other checks of their nodes, and maintenance, do not count."""
     instances, _ = store.catalog.service_instances("consul", watch)
-    rows = store.catalog.with_checks(instances)
-    return [row for row in rows if all(check.status != CRITICAL for check in row.checks or ())]
+    rows = store.catalog.with_checks(row for row in instances if "raft_version" in (row.service.meta or {}))
+    return [
+        row
+        for row in rows
+        if any(check.check_id == SERF_HEALTH and check.status != CRITICAL for check in row.checks or ())
+    ]
 
 
 def fair_share(store: Store) -> float:
