@@ -42,6 +42,7 @@ from server.endpoints.discovery.registration import (
     place_registration,
     plan_new_id,
     prepare_registration,
+    validate_checks,
 )
 from server.endpoints.discovery.spellings import Spellings
 from server.endpoints.kv.session_checks import require_known_check
@@ -96,6 +97,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
         store.namespaces.require_writable(row.namespace)
     instances = [Instance(request.node, request.service)] if request.service is not None else []
     if not request.skip_node_update and (ops := plan_new_id(store, request.node, request.id)):
+        validate_checks(store, request)  # A refusal must come before the first of the two commands.
         await propose(context, CommandType.TXN, TxnRequest(ops=ops))
     await propose(context, CommandType.REGISTER, request, [*instances, *(request.checks or ())])
     return Empty()

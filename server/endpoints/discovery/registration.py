@@ -136,6 +136,19 @@ def plan_new_id(store: Store, name: str, node_id: str) -> list[TxnOp]:
     ]
 
 
+def validate_checks(store: Store, request: RegisterRequest) -> None:
+    """Raise the RpcError with which the log would refuse a check of a prepared registration."""
+    service = request.service
+    for check in request.checks or ():
+        is_registered_now = service is not None and (service.id, service.namespace) == (
+            check.service_id,
+            check.namespace,
+        )
+        store.catalog.validate_check(
+            request.node, msgspec.structs.replace(check, service_id="") if is_registered_now else check
+        )
+
+
 def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:
     """Raise RpcError for a row that claims to be imported: only the stream of a peering writes those."""
     if any(part is not None and part.peer_name for part in parts):
