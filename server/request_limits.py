@@ -31,6 +31,7 @@ _BURST_SECONDS = 10
 _LONGEST_WAIT = 60
 """Maximum retry delay that is sent to clients, in seconds."""
 _EXCEEDED = METRICS.counter("rpc.rate_limit.exceeded")
+"""Counts the refusals of entries; those of `limits.request_limits` have labels."""
 _EXEMPT_PREFIXES = (
     *("Status.", "Membership.Report"),
     *("Operator.Autopilot", "Operator.Raft", "Operator.ServerHealth", "Operator.TransferLeader"),
@@ -169,7 +170,8 @@ class RequestLimits:
             or bucket.try_acquire(self._now())
         ):
             return
-        _EXCEEDED.add()
+        limit_type = "global/read" if is_read else "global/write"
+        METRICS.counter(_EXCEEDED.name, limit_type=limit_type, mode=self.mode, op=method).add()
         log.warning("RPC exceeded allowed rate limit: %s, mode %s", method, self.mode)
         if self.mode == ENFORCING:
             raise TooManyWrites() if is_leader and not is_read else TooManyReads()

@@ -41,6 +41,8 @@ _STATSD_LABELS = {
     "version": ("version", "pre_release"),
 }
 """Gauges whose statsd names in Consul end in other labels than all, in alphabetical order. They get both names."""
+_STATSD_TOTALS = ("rpc.rate_limit.exceeded",)
+"""Counters that statsd also gets without their labels, as from lictor 0.8."""
 
 
 class MetricNames:
@@ -186,6 +188,8 @@ def format_statsd(
             texts = [f"{_to_json_number(added)}|c"]
         for name in naming.full_names(series.name, False):
             lines += [_format_statsd_line(name, series.labels, text, tags) for text in texts]
+            if tags is None and series.labels and series.name in _STATSD_TOTALS:
+                lines += [_format_statsd_line(name, (), text, tags) for text in texts]
     return lines
 
 

@@ -28,11 +28,13 @@ from model.load import USAGE
 from model.metrics import METRICS
 from model.namespaces import Stored
 from model.structs.base import Query
+from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.traffic import TrafficReply
 from model.targets import describe_namespace, describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.query.authorizer import find_home, has_access
+from server.query.call_metrics import CALL_METRICS
 from server.query.context import Context
 from server.query.datacenters import address_to_primary, check_forwardable, is_for_primary
 from server.query.reader import Deposed, Reader
@@ -81,6 +83,8 @@ _READ_TIMES = {
     "PreparedQuery.Explain": METRICS.sample("prepared-query.explain"),
     "Txn.Read": METRICS.sample("txn.read"),
 }
+_COUNTS_AS_READ = {"ACL.ReplicationStatus": True, "Internal.EventFire": False}
+"""The exceptions for `limits.request_limits`: a read that only the leader serves, and a write that any server does."""
 MAX_DATACENTERS = 2
 """Maximum forwards between datacenters: to the requested one, and from there to the primary."""
 _MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
@@ -111,6 +115,8 @@ def dispatch(
     the reply, off the event loop if it is expensive, and its result is returned. Raises RpcError with the text for the
     caller.
     """
+    if CALL_METRICS.enabled:
+        return _dispatch_and_measure(context, method, args, passed, finish)
     if finish is None:
         return _dispatch(context, method, args, passed, None)
     return _dispatch_and_finish(context, method, args, passed, finish)
@@ -122,7 +128,36 @@ async def _dispatch_and_finish(
     reply = await _dispatch(context, method, args, passed, finish)
     if reply.__class__ is Finished:
         return reply.value
+    return await _finish(reply, finish)
+
+
+async def _finish(reply: Any, finish: Finish) -> Any:
     return await run_or_offload(lambda: finish(reply), reply.cost if reply.__class__ is TrafficReply else 0)
+
+
+async def _dispatch_and_measure(
+    context: Dispatcher, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None
+) -> Any:
+    is_counted = method in CALL_METRICS.counted_methods and not passed.final
+    started, has_failed = time.perf_counter(), False
+    try:
+        reply = await _dispatch(context, method, args, passed, None if is_counted else finish)
+    except RpcError:
+        has_failed = True
+        raise
+    finally:
+        milliseconds = (time.perf_counter() - started) * 1000.0
+        CALL_METRICS.record_call(context, method, args, _is_read(method), has_failed, milliseconds)
+    if is_counted and isinstance(args, ServiceSpecificRequest) and args.datacenter.lower() in ("", context.datacenter):
+        CALL_METRICS.count_service_query(args, reply)
+    if reply.__class__ is Finished:
+        return reply.value
+    return reply if finish is None else await _finish(reply, finish)
+
+
+def _is_read(method: str) -> bool:
+    """Return whether a call counts as a read, wherever it runs."""
+    return _COUNTS_AS_READ.get(method, method not in WRITES)
 
 
 async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None) -> Any:
@@ -146,7 +181,7 @@ async def _dispatch(context: Dispatcher, method: str, args: Wire, passed: Forwar
                 home,
                 functools.partial(has_access, context, token),
             )
-    context.request_limits.count_call(method, method not in WRITES, context.raft.is_leader)
+    context.request_limits.count_call(method, _is_read(method), context.raft.is_leader)
     datacenter = getattr(args, "datacenter", "")
     if datacenter and datacenter != context.datacenter and datacenter.lower() != context.datacenter.lower():
         check_forwardable(context, method, datacenter)

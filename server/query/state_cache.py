@@ -41,6 +41,7 @@ from model.structs.catalog_rpc import IndexedServiceList
 from rpc.caller import Finish
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.authorizer import find_home
+from server.query.call_metrics import CALL_METRICS
 from server.query.context import Context
 from server.query.deadlines import Deadlines
 from server.query.reads import (
@@ -207,6 +208,8 @@ class StateQuery:
 
     def needs_call(self) -> bool:
         """Return whether a call has to count it, or to resolve its token in another datacenter."""
+        if self.method in CALL_METRICS.counted_methods:
+            return True
         context, args = self.cache.context, self.args
         limits = context.request_limits
         home = self.home if limits.entries else ""

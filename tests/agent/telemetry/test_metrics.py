@@ -219,6 +219,13 @@ def test_statsd_gets_only_new_values() -> None:
     ]
 
 
+def test_statsd_also_gets_the_total_of_exceeded_limits() -> None:
+    metrics, naming = Metrics(), MetricNames(Telemetry(), "")
+    metrics.counter("rpc.rate_limit.exceeded", op="KVS.Get").add()
+    lines = format_statsd([], SeriesCursor().read_updates(metrics.series()), naming)
+    assert lines == ["consul.rpc.rate_limit.exceeded.KVS.Get:1|c", "consul.rpc.rate_limit.exceeded:1|c"]
+
+
 def test_sampled_values_are_sent_with_their_sample_rate() -> None:
     metrics, naming = Metrics(), MetricNames(Telemetry(), "")
     for value in range(MAX_RECENT * 4):
