@@ -1,5 +1,6 @@
 """The parts of an agent that only a server has. A client agent does not import this module, which saves 8 MB."""
 
+import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
@@ -23,6 +24,7 @@ from server.endpoints.acl.removals import REMOVED, wait_for_removal
 from server.endpoints.grpc.dataplane import fair_share
 from server.endpoints.grpc.public_calls import public_calls
 from server.leader.autopilot_loop import AutopilotLoop
+from server.query.call_metrics import CALL_METRICS
 from server.query.context import Limits
 from server.server import Server
 from server.server_config import ServerConfig, SnapshotTiming
@@ -37,6 +39,7 @@ class ServerRole:
         self.server = _create_server(config, data, security, tokens)
         self._tokens = tokens
         self._tasks = tasks
+        self._entry_writer: asyncio.Task[None] | None = None
 
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
@@ -53,12 +56,13 @@ class ServerRole:
         update_server_gauges(self.server, metrics)
 
     def apply_limits(self, config: Config) -> None:
-        """Apply the request limits, and the offers to new agents."""
+        """Apply the request limits, the choice of metrics for calls, and the offers to new agents."""
         server, requests = self.server, config.request_limits
         server.auto_encrypt = signing_offer(config)
         server.auto_config = auto_config_offer(config, server.gossip_key)
         server.join_offer = join_offer(config, server.gossip_key)
         server.request_limits.configure(requests.mode, requests.read_rate, requests.write_rate)
+        CALL_METRICS.configure(config.telemetry.allowed)
 
     def reload(self, config: Config, previous: Config) -> None:
         """Apply the other settings that can change at run time."""
@@ -83,9 +87,13 @@ class ServerRole:
         stop()
 
     def _write_entries(self, config: Config) -> None:
+        """Write the missing bootstrap entries once this server leads, and again after each election or restore."""
+        self.server.on_leadership_start = partial(self._write_entries, config)
+        if self._entry_writer is not None:
+            self._entry_writer.cancel()
         if config.config_entries and config.primary_datacenter in ("", config.datacenter):
             task = write_entries(self.server, config.config_entries)
-            self._tasks.run("writing the configuration entries from the configuration files", task)
+            self._entry_writer = self._tasks.run("writing the configuration entries from the configuration files", task)
 
 
 def _create_server(config: Config, data: DataDir, security: Security, tokens: AgentTokens) -> Server:

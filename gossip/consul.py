@@ -17,6 +17,8 @@ NAMESPACES_TAG = "ft_ns"
 """A server has it once namespaces are enabled."""
 SEGMENTS_TAG = "segments"
 """A server with network segments has a checksum of their names in it."""
+NEW_LEADER_EVENT = "consul:new-leader"
+"""The user event of a new leader; its payload is the name of the node."""
 RELEASE_PREFIX = "lictor-"
 _LOG_FORMAT_TAG = "ft_log"
 _RELEASE = re.compile(r"(\d{1,9})\.(\d{1,9})", re.ASCII)

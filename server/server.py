@@ -66,6 +66,7 @@ from server.changes.history import ChangeHistory
 from server.compat.bound_gateways import hide_bound_services
 from server.compat.older_servers import find_older_servers
 from server.endpoints.acl.removals import REMOVED, query_removal
+from server.endpoints.grpc.operator import operator_calls
 from server.endpoints.grpc.peering import peering_calls
 from server.endpoints.grpc.subscribe import MAX_CALLS, subscription_methods
 from server.endpoints.loader import load_endpoints
@@ -184,7 +185,9 @@ class Server(GossipPools):
             self.snapshot,
             config.security,
             self._require_snapshot_right,
-            GrpcServer({**subscription_methods(self, self.views.sources), **peering_calls(self)}, MAX_CALLS),
+            GrpcServer(
+                subscription_methods(self, self.views.sources) | peering_calls(self) | operator_calls(self), MAX_CALLS
+            ),
         )
         self.listener.serve_views = self._serve_views
         self.listener.serve_attachment = self.agent_streams.serve
@@ -193,6 +196,8 @@ class Server(GossipPools):
         self.wan: WanPool | None = None
         self._raft: RaftNode | None = None
         self._leader_loop: LeaderLoop | None = None
+        self.on_leadership_start: Callable[[], None] = lambda: None
+        """Called when this server is elected, and when it resumes leading after a restore."""
         self._bootstrap: Bootstrap | None = None
         self._stopped = False
         self._serving = asyncio.Event()
@@ -454,8 +459,13 @@ class Server(GossipPools):
     def _on_leader_change(self, leader: RaftServer | None) -> None:
         if leader is not None and self.fsm.history is not None:
             self.fsm.history.record_leader(self.fsm.store, leader.id, self._find_name(leader.id))
-        if leader is not None and leader.id != self.config.node_id:
-            log.info("New leader elected: payload=%s", self._find_name(leader.id))
+        if leader is None:
+            return
+        is_leader = leader.id == self.config.node_id
+        log.info("New leader elected: payload=%s", self.node_name if is_leader else self._find_name(leader.id))
+        if is_leader:
+            self.announce_leader(self.node_name)
+            self.on_leadership_start()
 
     def _find_name(self, server_id: str) -> str:
         return next((info.name for info in self.servers() if info.id == server_id), server_id)
@@ -598,6 +608,7 @@ class Server(GossipPools):
                 await self._leader_loop.restart()
             except TimeoutError:
                 raise RpcError("the snapshot is restored, but the leader did not resume its tasks in time") from None
+            self.on_leadership_start()
 
     def _on_raft_connection(self, connection: socket.socket, data: bytes) -> None:
         if self._raft is not None and self._serving.is_set():

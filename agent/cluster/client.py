@@ -22,13 +22,14 @@ from eventloop.tasks import Tasks
 from gossip.attached_members import compose_member
 from gossip.consul import (
     NAMESPACES_TAG,
+    NEW_LEADER_EVENT,
     check_admission,
     client_tags,
     find_log_format,
     list_older_addresses,
     parse_server,
 )
-from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
+from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status, UserEvent
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec.wire import Wire
@@ -175,6 +176,8 @@ class Client(SubscribingCaller):
         self.has_namespaces |= not any(member.status is Status.ALIVE for member in self.gossip.servers())
 
     def _on_gossip(self, event: Event) -> None:
+        if isinstance(event, UserEvent) and event.name == NEW_LEADER_EVENT:
+            log.info("New leader elected: payload=%s", event.payload.decode(errors="replace"))
         if isinstance(event, MemberEvent):
             log.info("serf: %s: %s %s", event.kind.value, event.member.name, event.member.address)
             server = parse_server(event.member)

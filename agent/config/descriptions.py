@@ -239,7 +239,8 @@ KEYS: dict[str, tuple[object, str]] = {
     "cloud": _NOT_YET,
     "config_entries.bootstrap": (
         [],
-        "Configuration entries that the primary datacenter's leader writes after its start or a reload, if missing.",
+        "Configuration entries that the primary datacenter's leader writes, if missing, after each election, restore "
+        "and reload.",
     ),
     "connect.ca_config": (
         {},

@@ -5,7 +5,7 @@ from collections.abc import Collection
 
 from eventloop.fairness import Slices
 from gossip.attached_members import has_gossip
-from gossip.consul import SERVER_ROLE, parse_server
+from gossip.consul import NEW_LEADER_EVENT, SERVER_ROLE, parse_server
 from gossip.coordinates import to_vector
 from gossip.core import Member, Status
 from gossip.driver import Gossip, JoinError
@@ -123,6 +123,11 @@ class GossipPools:
                 pool.fire(f"consul:event:{name}", payload)
         except ValueError as error:
             raise RpcError(f"error broadcasting event: {error}") from None
+
+    def announce_leader(self, name: str) -> None:
+        """Broadcast the name of a new leader in the pools that have started."""
+        for pool in self.lan_pools.values():
+            pool.fire(NEW_LEADER_EVENT, name.encode()[:256])  # Events have a limited size.
 
     async def query_pools(self, name: str, payload: bytes, members: Collection[str] | None) -> dict[str, bytes]:
         """Send a query to all gossip members or to some; return the responses by member. Raises GossipError."""
