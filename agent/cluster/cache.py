@@ -57,6 +57,8 @@ MAX_FOLLOWED_BYTES = 64 << 20
 """Number of entries, and their approximate size in bytes, beyond which frequent reads are no longer followed."""
 WRITE_SETTLE_TIME = 1.0
 """Seconds after a write through this agent during which reads go to the servers, so that clients see their writes."""
+RESTORE_GRACE = 10.0
+"""Seconds after a reply's index went back, as after a restore, during which clients may still send the higher one."""
 LASTING = "lasting"
 """The key in `encoded` of a dictionary that a followed reply hands on to its successor, for work on unchanged rows."""
 _REFUSALS = (AccessDenied, NamespacesDisabled)
@@ -114,6 +116,8 @@ class _Entry:
         self.used = now
         self.lost: float | None = None
         """When contact with the servers or their leader was lost; None while there is some."""
+        self.went_back = -math.inf
+        """When a reply last had a lower index than the one before."""
         self.long_poll: LongPoll[None] | None = None
         """None for a plain entry. It runs exactly while the entry is in the cache."""
         self.is_closed = False
@@ -128,6 +132,8 @@ class _Entry:
             self.invalidate()
             self.followed = FollowedReply(reply, self.long_poll is not None)
             self.followed.encoded[LASTING] = self.lasting
+        if self.reply is not None and index_of(reply) < self.index:
+            self.went_back = now
         self.reply, self.heard, self.lost = reply, now, None
         if isinstance(reply, Meta) and reply.last_contact and not reply.known_leader:
             self.lost = now - reply.last_contact / SECOND  # As when a client without servers repeats its last reply.
@@ -247,7 +253,8 @@ class Cache:
             hit = entry is not None
             if entry is None:
                 entry = self._follow(key, method, bare_args, await self._caller.call(method, bare_args))
-        if args.min_query_index and entry.index <= args.min_query_index:
+        missed_restore = entry.index < args.min_query_index and self._clock() - entry.went_back < RESTORE_GRACE
+        if args.min_query_index and entry.index <= args.min_query_index and not missed_restore:
             hit = False
             known = range(entry.index, args.min_query_index + 1)  # A lower index, as after a restore, is news too.
             seconds = min(args.max_query_time / 1e9 if args.max_query_time > 0 else default_wait, max_wait)

@@ -113,6 +113,16 @@ async def test_entries_are_refreshed_in_the_background(cache: Cache, servers: Se
     assert (await cache.fresh("Q", Query(), 300, 600)).reply.index == 6
 
 
+async def test_a_restore_between_two_blocking_reads_is_not_missed(cache: Cache, servers: Servers) -> None:
+    waiting = asyncio.create_task(cache.fresh("Q", Query(min_query_index=5), 300, 600))
+    await until_async(lambda: len(servers.calls) == 2)
+    servers.index = 2
+    servers.change()
+    assert (await asyncio.wait_for(waiting, DEADLINE)).reply.index == 3
+    late = cache.fresh("Q", Query(min_query_index=5), 300, 600)
+    assert (await asyncio.wait_for(late, DEADLINE)).reply.index == 3
+
+
 async def test_a_blocking_read_times_out(cache: Cache) -> None:
     await cache.fresh("Q", Query(), 300, 600)
     asked = Query(min_query_index=5, max_query_time=1_000_000)
