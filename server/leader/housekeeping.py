@@ -18,7 +18,7 @@ from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import require_current_servers
 from server.endpoints.kv.sessions import expire
-from server.endpoints.operator.feature_gates import set_new_defaults
+from server.endpoints.operator.feature_gates import set_consuls_defaults, set_new_defaults
 from server.endpoints.operator.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
 from server.query.context import Context
@@ -82,6 +82,7 @@ class Housekeeping:
         """Write the markers of this version's features, and autopilot's initial settings, unless they exist."""
         context = self._context
         store = context.fsm.store
+        await set_consuls_defaults(context)
         if store.autopilot.config is None:
             if not len(store.catalog.nodes):  # Neither upgraded nor taken over nor restored.
                 await set_new_defaults(context)

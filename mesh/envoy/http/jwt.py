@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
-from mesh.entries.jwt_providers import DEFAULT_LOCATIONS
+from mesh.entries.jwt_providers import DEFAULT_LOCATIONS, cache_duration
 from mesh.envoy.http.matchers import header_matcher
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.policies.authorization import JwtProvider
@@ -246,7 +246,7 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
         }
     )
     if keys.cache_duration:
-        message.cache_duration.CopyFrom(duration(keys.cache_duration / SECOND))
+        message.cache_duration.CopyFrom(duration(cache_duration(keys) / SECOND))
     # Keys are fetched before the first request; the listener may open before they arrive.
     message.async_fetch.SetInParent()
     message.async_fetch.fast_listener = keys.fetch_asynchronously
@@ -310,13 +310,15 @@ def match_token(provider: str) -> dict[str, Any]:
 
 
 def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
-    claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
+    claims = [_match_claim(requirement, path, value) for path, value in requirement.claims]
     return {"and_rules": {"rules": [match_token(requirement.provider), *claims]}}
 
 
-def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, Any]:
-    """Match a claim that is the string, or a list that contains it."""
-    text = {"string_match": {"exact": value}}
+def _match_claim(requirement: JwtRequirement, path: Sequence[str], value: str) -> dict[str, Any]:
+    """Match a claim that is the string, or, unless the requirement is exact, a list that contains it."""
+    provider, text = requirement.provider, {"string_match": {"exact": value}}
+    if requirement.is_exact:
+        return match_metadata(provider, path, text)
     forms = (text, {"list_match": {"one_of": text}})
     return {"or_rules": {"rules": [match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
 

@@ -11,7 +11,7 @@ from mesh.envoy.clusters import HTTP_OPTIONS, cluster_message
 from mesh.snapshot.parts import Endpoint
 from model.codec.wire import from_wire
 from model.commands import CommandType, encode_command
-from model.feature_gates import LOCALIZED_DNS
+from model.feature_gates import FULL_EXPORTS, LOCALIZED_DNS
 from model.store.watches import Watch
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
 from model.structs.catalog_rpc import RegisterRequest
@@ -114,6 +114,9 @@ async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None
     await world.write(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
     found = (await world.compose(gateway)).endpoints
     assert found == {name: (Endpoint("10.0.0.1", 8503),), theirs: (Endpoint("2001:db8::1", 443),)}
+    again = Peering(id="2", name="east2", peer_server_name=theirs, peer_server_addresses=["10.0.0.5:443"])
+    await world.server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(peering=again)))
+    assert (await world.compose(gateway)).endpoints[theirs] == (Endpoint("10.0.0.5", 443),), "the later peering counts"
 
 
 async def _imported(
@@ -291,7 +294,7 @@ async def test_a_gateway_weights_endpoints_by_the_splitter_and_reports_a_router(
     shares = {endpoint.address: round(100 * endpoint.weight / total) for endpoint in snapshot.endpoints[SNI]}
     assert shares == {"10.0.0.1": 10, "10.0.0.2": 45, "10.0.0.3": 45}
     assert snapshot.find_cluster(SNI).balancing.policy == ""
-    assert snapshot.problems == ("service web: its service-router does not apply to the calls of peers",)
+    assert snapshot.problems == (f"service web: its service-router applies to peers only with {FULL_EXPORTS}",)
 
 
 @pytest.mark.parametrize(("policy", "applied"), [("least_request", "least_request"), ("maglev", "")])
@@ -313,6 +316,9 @@ async def test_a_terminating_gateway_trusts_a_peer_only_for_exported_services() 
     await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}, {"Name": "db"}])
     await _with_peer(world)
     await _export(world)
+    (found,) = (await world.compose(gateway)).listeners
+    assert not any(chain.tls.peers for chain in found.chains)
+    await world.server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
     (found,) = (await world.compose(gateway)).listeners
     assert {chain.server_names[-1]: chain.tls.peers for chain in found.chains} == {
         SNI: ("east",),
