@@ -106,17 +106,19 @@ class Callers(NamedTuple):
 def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watch | None) -> Callers:
     """Return the peers that may call a service, by its name or by one that leads to it."""
     entries, namespace = store.config_entries, service.namespace
-    exports, index = effective_exports(store, watch)
+    exports, index = effective_exports(store, watch, namespace)
     index = max(index, gates_index(store))
     if exports is None or not is_enabled(store, FULL_EXPORTS, watch):
         return Callers(consuming_peers(exports, service), set(), index)
     if watch is not None:
         for kind in ROUTING_KINDS:
-            watch.track(*topics.tracked_in(store.namespaces.every, topics.entries_of_kind(kind)))
+            watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind)))
     direct, relayed, visited = set[str](), set[str](), {namespace}
     lookup = entries.lookup(watch, visited)
+    if store.namespaces.enabled:  # Routes of other namespaces may lead to an exported service, but must wake no read.
+        relayed = consuming_peers(exports, service)
     for name in list_aliases(store, service):
-        if not (peers := consuming_peers(exports, name)):
+        if name.namespace != namespace or not (peers := consuming_peers(exports, name)):
             continue
         if (chain := find_relayed_chain(name, lookup, datacenter)) is not None:
             if any(target.service_ref == service for target in find_relay_targets(chain, exports)):

@@ -179,10 +179,13 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     callers = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
     # Callers from a datacenter of our own federation are local ones: a peer's intentions would apply to all those.
     bundles = [item for item in bundles if item.trust_domain.lower() != context.ca.trust_domain.lower()]
+    peerings, changed = store.peerings.list_all(watch)
+    deleted = {row.name for row in peerings if row.state == DELETING}  # A bundle stays until the imports are gone.
+    bundles = [item for item in bundles if item.peer_name not in deleted]
     return IndexedTrustBundles(
         bundles=[item for item in bundles if item.peer_name in callers.direct],
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
-        index=max(index, callers.last_index),
+        index=max(index, changed, callers.last_index),
     )
 
 

@@ -12,7 +12,7 @@ from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
-from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
+from model.structs.peering import DELETING, Peering, PeeringTrustBundle, PeeringWrite
 from server.leader.exports import exported_service
 from tests.mesh.snapshot.world import TAIL, TRUST, World, listener
 
@@ -121,6 +121,14 @@ async def test_a_gateway_with_unprivileged_code_gets_no_identity(world) -> None:
     snapshot = await world.compose(gateway)
     assert not snapshot.certificates
     assert "without mesh:write" in snapshot.problems[0]
+
+
+async def test_a_peer_is_not_trusted_while_it_is_being_deleted(world) -> None:
+    web = await world.sidecar("web")
+    assert await list_callers(world, web) == (EAST, ())
+    deletion = PeeringWrite(Peering(id="1", name="east", state=DELETING))
+    await world.server.raft.propose(encode_command(CommandType.PEERING, deletion))
+    assert await list_callers(world, web) == ((), ())
 
 
 async def test_further_ports_are_passed_on_unread(world) -> None:
