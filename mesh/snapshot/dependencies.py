@@ -29,6 +29,7 @@ from mesh.snapshot.endpoints import (
     endpoint_of,
     endpoints_of,
     exposes_servers,
+    failing_endpoints,
     handshake_delay,
     has_failed,
     is_dialed_directly,
@@ -377,6 +378,8 @@ class Instances(Part, frozen=True):
     peer_has_namespaces: bool = False
     is_last_resort: bool = False
     """Whether the endpoints are on hosts whose agents are stopping, because there are no others."""
+    failing: tuple[Endpoint, ...] = ()
+    """For instances outside the mesh of which none is healthy: those that are not in maintenance."""
     wake_timeout: int = 0
     handshake_delay: int = 0
     has_grpc_programs: bool = False
@@ -430,6 +433,7 @@ class Endpoints(Dependency[Instances], frozen=True):
         return Instances(
             endpoints=endpoints,
             is_last_resort=endpoints != healthy,
+            failing=() if endpoints or self.connect else failing_endpoints(rows, self.wan, self.port),
             wake_timeout=(timeout := wake_timeout(services)),
             handshake_delay=timeout and handshake_delay(services),
             has_grpc_programs=any(map(is_grpc_program, services)),

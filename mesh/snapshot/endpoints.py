@@ -17,7 +17,15 @@ from mesh.services.ports import find_port_number
 from mesh.services.sleep import WITHDRAWN
 from mesh.services.unproxied_pods import is_unproxied
 from mesh.snapshot.parts import Endpoint, WorkloadLabels
-from model.kinds import CONNECT_PROXY, CRITICAL, MAX_WAKE_TIMEOUT, SERVICE_MAINTENANCE, WAKE_TIMEOUT, WARNING
+from model.kinds import (
+    CONNECT_PROXY,
+    CRITICAL,
+    MAX_WAKE_TIMEOUT,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    WAKE_TIMEOUT,
+    WARNING,
+)
 from model.namespaces import Stored, spelled
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
@@ -209,6 +217,16 @@ def endpoints_of(
     """Return the endpoints of the instances that may get traffic, in a fixed order; see `endpoint_of`."""
     endpoints = {endpoint for row in rows if (endpoint := endpoint_of(row, wan, only_passing, port_name)) is not None}
     return tuple(sorted(endpoints, key=lambda endpoint: (endpoint.address, endpoint.port)))
+
+
+def failing_endpoints(rows: Iterable[CheckServiceNode], wan: bool, port_name: str = "") -> tuple[Endpoint, ...]:
+    """Return the endpoints of instances regardless of their health, except for those in maintenance."""
+    unchecked = (
+        CheckServiceNode(node=row.node, service=row.service)
+        for row in rows
+        if not any(check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE)) for check in row.checks or ())
+    )
+    return endpoints_of(unchecked, wan, port_name=port_name)
 
 
 def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, port_name: str = "") -> Endpoint | None:

@@ -82,6 +82,7 @@ from model.structs.config_entries import (
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _NOT_IN_MESH = frozenset((ServiceRef("consul"),))
+_DEFAULT_REQUEST_TIMEOUT = 15.0
 _OUTLIERS = OutlierDetection(max_ejection_percent=50)
 """A gateway skips endpoints that keep failing. By default Envoy would skip none in a small cluster."""
 
@@ -457,11 +458,17 @@ def _list_egresses(
             namespace=service.namespace,
         )
         name = naming.service_sni(service, datacenter, trust_domain, subset)
-        instances = draft.instances(dependency)
-        yield _Egress(name, definition, instances.endpoints)
-        for port in dict(instances.ports):
-            at_port = draft.instances(msgspec.structs.replace(dependency, port=port)).endpoints
-            yield _Egress(name, definition, at_port, port=port)
+        for port in ("", *dict(draft.instances(dependency).ports)):
+            instances = draft.instances(msgspec.structs.replace(dependency, port=port))
+            # Callers fail over from a subset, but not from the whole service: its checks may be all that is broken.
+            endpoints = instances.failing if instances.failing and not subset else instances.endpoints
+            yield _Egress(name, definition, endpoints, port=port)
+
+
+def _lifted_timeout(settings: Settings) -> float | None:
+    """Return the request timeout of a service's sidecars if it exceeds Envoy's default; Consul's gateway has that."""
+    seconds = settings.milliseconds("local_request_timeout_ms")
+    return None if seconds and seconds < _DEFAULT_REQUEST_TIMEOUT else seconds
 
 
 def _find_peered_name(draft: Draft, service: ServiceRef, egresses: Sequence[_Egress]) -> str:
@@ -535,9 +542,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 RequestMatch(path_prefix="/"),
                 # Callers of an address outside the mesh name it themselves.
                 host_rewrite=not egress.address and not link.disable_auto_host_rewrite,
-                timeout=timeout_seconds(request_timeout)
-                if request_timeout
-                else settings.milliseconds("local_request_timeout_ms"),
+                timeout=timeout_seconds(request_timeout) if request_timeout else _lifted_timeout(settings),
                 hash_on=hash_policies(balancer),
             )
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), at_port)

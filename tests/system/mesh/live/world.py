@@ -101,7 +101,7 @@ class World:
         found = {
             name
             for name, health in self.health.items()
-            if health != "critical"
+            if (health != "critical" or name == "outside")  # A terminating gateway has no other instance to call.
             and INSTANCES[name][0] == service
             and version in ("", INSTANCES[name][1])
             and (name == place if place else name not in ELSEWHERE)
