@@ -157,8 +157,8 @@ class Settings:
     def section(self, name: str, known_keys: Iterable[str] | None = None) -> "Settings":
         """Return a nested section of settings; empty if there is none."""
         value = self._values.get(_normalize_key(name), {})
-        if isinstance(value, list) and len(value) == 1:  # This is how HCL represents a block.
-            value = value[0]
+        if isinstance(value, list) and all(isinstance(block, Mapping) for block in value):  # Consul stores HCL so.
+            value = {key: item for block in value for key, item in block.items()}
         if not isinstance(value, Mapping):
             self._report_invalid(name, "a map")
             value = {}

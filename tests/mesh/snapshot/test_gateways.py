@@ -378,3 +378,11 @@ async def test_a_terminating_gateway_serves_both_the_instances_and_the_destinati
     found = await world.compose(await gateway(world, "terminating-gateway"))
     assert cluster(found, f"a-example.db.{TAIL}").endpoints == (Endpoint("a.example", 443),)
     assert found.endpoints[f"db.{TAIL}"] == (Endpoint("10.0.0.7", 5432),)
+
+
+async def test_bind_addresses_may_be_several_blocks_as_consul_stores_them(world: World) -> None:
+    blocks = [{"lan": [{"address": "10.0.0.2", "port": 1}]}, {"wan": [{"address": "10.0.0.3", "port": 2}]}]
+    proxy = {"Config": {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_addresses": blocks}}
+    service = await world.register("n", "10.0.0.8", Service="gw", Kind="terminating-gateway", Port=3, Proxy=proxy)
+    found = await world.compose(service)
+    assert [(item.address, item.port) for item in found.listeners] == [("10.0.0.2", 1), ("10.0.0.3", 2)]
