@@ -103,6 +103,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             node_id=data.node_id,
             datacenter=config.datacenter,
             domain=config.domain,
+            alt_domain=config.alt_domain,
             build=BUILD,
             bind=config.bind_addr,
             advertise=config.advertise_addr,

@@ -161,6 +161,7 @@ class Server(GossipPools):
             self.primary_datacenter,
             config.ca_provider,
             config.ca_config,
+            config.alt_domain,
         )
         self.auto_encrypt: AutoEncryptOffer | None = None
         self.auto_config: AutoConfigOffer | None = None

@@ -35,6 +35,7 @@ class ServerConfig:
     node_id: str
     datacenter: str = "dc1"
     domain: str = "consul."
+    alt_domain: str = ""
     build: str = "1.16.4"
     bind: str = "127.0.0.1"
     advertise: str = "127.0.0.1"

@@ -7,6 +7,7 @@ gateways: callers outside the mesh reach them by the hosts in their configuratio
 peers use.
 """
 
+import itertools
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
@@ -87,12 +88,12 @@ def find_gateway(lookup: Lookup, identity: ServiceIdentity) -> Gateway | None:
     return Gateway(hosts, tuple(namespaces))
 
 
-def _is_gateway_name(datacenter: str, name: str, domain: str, gateway: Gateway) -> bool:
+def _is_gateway_name(datacenter: str, name: str, domain: str, alt_domain: str, gateway: Gateway) -> bool:
     """Return whether a gateway may have a name: the DNS wildcard of its services, or one of its hosts."""
     candidates = [stored(label) for label in ("", *name.split(".")[2:3])]
     namespaces = candidates if ANY_NAMESPACE in gateway.namespaces else gateway.namespaces
-    for kind in ("ingress", "api-gateway"):
-        if any(name in naming.gateway_wildcards(kind, datacenter.lower(), domain, item) for item in namespaces):
+    for kind, zone in itertools.product(("ingress", "api-gateway"), (domain, alt_domain or domain)):
+        if any(name in naming.gateway_wildcards(kind, datacenter.lower(), zone, item) for item in namespaces):
             return True
     return not _in_cluster(name, domain) and name in {host.lower().removesuffix(".") for host in gateway.hosts}
 
@@ -104,13 +105,14 @@ def allowed_names(
     domain: str,
     belongs_to_other_node: Callable[[str], bool] = lambda address: False,
     gateway: Gateway | None = None,
+    alt_domain: str = "",
 ) -> list[x509.GeneralName]:
     """Return the requested names that a certificate's owner may have; `domain` is that of the agents' DNS.
 
     `belongs_to_other_node` returns whether an IP address belongs to another node. `gateway` is None unless the owner
-    is an ingress or API gateway.
+    is an ingress or API gateway, whose wildcards may also be in the `alt_domain`.
     """
-    domain = domain.strip(".").lower()
+    domain, alt_domain = domain.strip(".").lower(), alt_domain.strip(".").lower()
     allowed_list: list[x509.GeneralName] = []
     for name in dict.fromkeys(name.lower().removesuffix(".") for name in dns_names):
         if len(name) > MAX_NAME or not _HOST_NAME.fullmatch(name):
@@ -118,7 +120,7 @@ def allowed_names(
         if isinstance(identity, AgentIdentity):
             allowed = "*" not in name and _is_agent_name(identity, name, domain)
         elif isinstance(identity, ServiceIdentity):
-            allowed = gateway is not None and _is_gateway_name(identity.datacenter, name, domain, gateway)
+            allowed = gateway is not None and _is_gateway_name(identity.datacenter, name, domain, alt_domain, gateway)
         else:
             allowed = isinstance(identity, ServerIdentity) and name == naming.peering_server_name(
                 identity.datacenter.lower(), identity.trust_domain.lower()

@@ -60,10 +60,11 @@ class CertificateAuthority:
         primary: str = "",
         initial_provider: str = BUILTIN,
         initial_config: Mapping[str, Any] = MappingProxyType({}),
+        alt_domain: str = "",
     ) -> None:
         self._datacenter = datacenter
         self._primary = primary or datacenter
-        self._domain = domain
+        self._domain, self._alt_domain = domain, alt_domain
         self._store = store
         self._apply = apply
         self._uuid = uuid
@@ -466,7 +467,9 @@ class CertificateAuthority:
             gateway = (
                 find_gateway(store.config_entries.lookup(), identity) if isinstance(identity, ServiceIdentity) else None
             )
-            names = allowed_names(identity, dns_names, addresses, self._domain, gateway=gateway)
+            names = allowed_names(
+                identity, dns_names, addresses, self._domain, gateway=gateway, alt_domain=self._alt_domain
+            )
         dropped = len(set(dns_names)) + len(set(addresses)) - len(names)
         if dropped > 0:
             log.warning(

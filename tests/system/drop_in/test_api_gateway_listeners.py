@@ -36,7 +36,7 @@ def self_signed(common_name, *hosts, key=None):
 
 @pytest.fixture(scope="module")
 def server(shared_lab):
-    server = shared_lab.start_server()
+    server = shared_lab.start_server(alt_domain="mesh.example")
     server.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
     server.write_entry("inline-certificate", "first", **self_signed("first", "shop.example"))
     server.write_entry("inline-certificate", "second", **self_signed("old.example"))
@@ -129,7 +129,7 @@ def test_filters_apply_after_the_splitter_of_a_single_service(server, listen, si
     assert [site.headers[name] for name in ("x-a", "x-b", "x-c")] == ["rule", "service", "split"]
 
 
-def test_the_certificate_of_an_ingress_gateway_has_a_host_with_a_final_dot(server, mesh, site):
+def test_the_certificate_of_an_ingress_gateway_has_all_of_its_names(server, mesh, site):
     (port,) = free_ports(1)
     listener = {"Port": port, "Protocol": "http", "Services": [{"Name": "site", "Hosts": ["site.example."]}]}
     server.write_entry("ingress-gateway", "door", TLS={"Enabled": True}, Listeners=[listener])
@@ -137,4 +137,5 @@ def test_the_certificate_of_an_ingress_gateway_has_a_host_with_a_final_dot(serve
     mesh.envoy("door", "-proxy-id=door", f"-address=127.0.0.1:{free_ports(1)[0]}")
     pem = until(lambda: ssl.get_server_certificate(("127.0.0.1", port), timeout=30))
     names = x509.load_pem_x509_certificate(pem.encode()).extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    assert "site.example" in {name.removesuffix(".") for name in names.value.get_values_for_type(x509.DNSName)}
+    hosts = {name.removesuffix(".") for name in names.value.get_values_for_type(x509.DNSName)}
+    assert hosts >= {"site.example", "*.ingress.consul", "*.ingress.mesh.example", "*.ingress.dc1.mesh.example"}
