@@ -151,6 +151,8 @@ async def write_as_named(context: Context, args: ConfigEntryRequest, checks_audi
     if isinstance(entry, TrustDomainConfigEntry):
         check_trust_domain(context, entry)
     await check_overrides(entry)
+    if status := getattr(store.config_entries.rows.get(entry_key(entry)), "status", None):
+        entry = msgspec.structs.replace(entry, status=status)  # A gateway or route keeps it until it is bound again.
     request = ConfigEntryRequest(op=args.op or "upsert", datacenter=args.datacenter or context.datacenter, entry=entry)
     return await _write(context, authz, request, checks_audit)
 

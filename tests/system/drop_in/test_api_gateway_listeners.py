@@ -139,3 +139,13 @@ def test_the_certificate_of_an_ingress_gateway_has_all_of_its_names(server, mesh
     names = x509.load_pem_x509_certificate(pem.encode()).extensions.get_extension_for_class(x509.SubjectAlternativeName)
     hosts = {name.removesuffix(".") for name in names.value.get_values_for_type(x509.DNSName)}
     assert hosts >= {"site.example", "*.ingress.consul", "*.ingress.mesh.example", "*.ingress.dc1.mesh.example"}
+
+
+def test_a_route_keeps_its_status_when_it_is_written_again(server):
+    def read_status():
+        return server.get("config/http-route/kept")["Status"]
+
+    server.write_entry("http-route", "kept", Rules=[TO_SITE])
+    status = until(lambda: read_status()["Conditions"] and read_status())
+    server.write_entry("http-route", "kept", Rules=[TO_SITE], Hostnames=["new.example"])
+    assert read_status() == status
