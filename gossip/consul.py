@@ -108,6 +108,11 @@ def read_release(member: Member) -> str:
     return release.removeprefix(RELEASE_PREFIX) if release.startswith(RELEASE_PREFIX) else ""
 
 
+def is_consul(member: Member) -> bool:
+    """Return whether a member is Consul, whose version has a revision. That of lictor before 0.3 has none."""
+    return ":" in member.tags.get("build", "") and not read_release(member)
+
+
 def find_without_namespaces(members: Iterable[Member]) -> list[Member]:
     """Return the agents that have not left, and are Consul or a release of lictor from before namespaces."""
     return [member for member in members if member.status is not Status.LEFT and _lacks_namespaces(member)]

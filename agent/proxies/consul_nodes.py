@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
-from gossip.consul import SERVER_ROLE, read_release
+from gossip.consul import SERVER_ROLE, is_consul
 from gossip.core import Member, Status
 from mesh.snapshot.egress.gateway_names import ConsulReply
 from model.codec.wire import Wire
@@ -24,4 +24,4 @@ class ConsulNodes:
         agents = [member for member in members if member.name in self._nodes]
         if len(agents) < len(self._nodes):
             agents += (item for item in members if item.status is Status.ALIVE and item.tags.get("role") == SERVER_ROLE)
-        return ConsulReply(index=1, is_consul=not all(map(read_release, agents)))
+        return ConsulReply(index=1, is_consul=any(map(is_consul, agents)))

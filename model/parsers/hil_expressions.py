@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 
+from model.go.booleans import parse_boolean
 from model.parsers.hil import HilError
 
 Value = str | int | float | bool
@@ -21,7 +22,6 @@ _ESCAPES = {"$$": "$", '\\"': '"', "\\\\": "\\", "\\n": "\n"}
 _INTEGER = re.compile(r"[+-]?\d{1,19}", re.ASCII)
 _NUMBER = re.compile(r"[+-]?\d{1,300}+(\.\d++)?", re.ASCII)
 _INTEGER_LIMIT = 1 << 63
-_BOOLEANS = {"true": True, "1": True, "t": True, "false": False, "0": False, "f": False}
 _LEVELS = ("||", "&&", "== !=", "< <= > >=", "+ -", "* / %")
 _PRECEDENCE = {symbol: level for level, symbols in enumerate(_LEVELS) for symbol in symbols.split()}
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
@@ -117,7 +117,7 @@ class Evaluator:
         if token in self._variables:
             return self._variables[token]
         if token in ("true", "false"):
-            return _BOOLEANS[token]
+            return token == "true"
         if number := _NUMBER.fullmatch(token):
             return float(token) if number[1] else self._to_integer(int(token))
         raise self._error(f"expected a value, variable or function but found {token!r}")
@@ -158,7 +158,7 @@ class Evaluator:
         return float(value)
 
     def _to_boolean(self, value: Value) -> bool:
-        result = _BOOLEANS.get(_to_string(value).lower())
+        result = parse_boolean(_to_string(value))
         if result is None:
             raise self._error(f"{_to_string(value)[:80]!r} is not a boolean")
         return result

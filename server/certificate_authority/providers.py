@@ -10,7 +10,9 @@ from model.structs.connect import CAConfiguration
 from server.certificate_authority.builtin import ApplyCommand, BuiltinProvider
 from server.certificate_authority.provider import Provider
 from server.certificate_authority.vault import secrets
+from server.certificate_authority.vault.login import needs_cloud_proof
 from server.certificate_authority.vault.provider import VaultProvider
+from server.certificate_authority.vault.settings import VaultSettings, read_settings
 from server.state.connect_ca import ConnectCa
 
 BUILTIN, VAULT = BuiltinProvider.name, VaultProvider.name
@@ -39,6 +41,24 @@ def redact_config(config: CAConfiguration) -> CAConfiguration:
     if config.provider != VAULT:
         return config
     return msgspec.structs.replace(config, config=secrets.redact(config.config or {}))
+
+
+def sends_cloud_identity_elsewhere(new_config: CAConfiguration, old: CAConfiguration | None) -> bool:
+    """Return whether a configuration has the leader prove its identity at a cloud in a new way. Raises RpcError."""
+    if new_config.provider != VAULT:
+        return False
+    settings = read_settings(restore_secrets(new_config, old or CAConfiguration()))
+    if not needs_cloud_proof(settings.auth_method):
+        return False
+    if old is None or old.provider != VAULT:
+        return True
+    return _describe_login(settings) != _describe_login(read_settings(old.config))
+
+
+def _describe_login(settings: VaultSettings) -> tuple[object, ...]:
+    """Return who gets a proof of identity, how it is verified, and which proof that is."""
+    tls = settings.ca_file, settings.ca_path, settings.tls_server_name, settings.tls_skip_verify
+    return settings.address, settings.namespace, tls, settings.auth_method
 
 
 def restore_secrets(new_config: CAConfiguration, old: CAConfiguration) -> dict[str, Any] | None:

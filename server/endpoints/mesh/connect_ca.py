@@ -9,7 +9,7 @@ from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
 from server.certificate_authority.authority import LeafIdentity
-from server.certificate_authority.providers import redact_config
+from server.certificate_authority.providers import redact_config, sends_cloud_identity_elsewhere
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
@@ -40,12 +40,19 @@ def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None
 @write("ConnectCA.ConfigurationSet")
 async def configure(context: Context, args: CARequest) -> None:
     """Change the configuration."""
-    authorizer(context, args).require("operator", "write")
+    authz = authorizer(context, args)
+    authz.require("operator", "write")
     if args.config is None:
         raise RpcError("missing CA configuration")
     current = context.fsm.store.connect_ca.config
     if args.config.state and (current is None or args.config.state != current.state):
         raise RpcError("Provider State is read-only. It must be omitted or identical to the current value")
+    try:
+        reveals_identity = sends_cloud_identity_elsewhere(args.config, current)
+    except RpcError as error:
+        raise error.prefixed("error configuring provider: ") from None
+    if reveals_identity:  # It may open more than this cluster.
+        authz.require("acl", "write")
     await context.ca.configure(args.config)
 
 

@@ -17,7 +17,7 @@ from mesh.identity.certificates import CertificateError
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
-from model.errors import PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
+from model.errors import CaNotReady, PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.feature_gates import FULL_EXPORTS
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
@@ -223,7 +223,7 @@ async def generate_token(context: Context, args: PeeringTokenRequest) -> Peering
     store = context.fsm.store
     roots, _ = store.connect_ca.list_roots()
     if not context.ca.trust_domain or not roots:
-        raise RpcError("CA has not finished initializing")
+        raise CaNotReady()
     addresses = server_addresses(context)
     if not addresses and not args.server_external_addresses:
         mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")

@@ -18,6 +18,7 @@ def member(name, build, role=CLIENT_ROLE, status=Status.ALIVE):
         ([member("gateway", CONSUL), member("server", LICTOR, SERVER_ROLE)], True),
         ([member("gateway", LICTOR), member("server", CONSUL, SERVER_ROLE)], False),
         ([member("gateway", CONSUL, status=Status.LEFT), member("server", LICTOR, SERVER_ROLE)], False),
+        ([member("gateway", "1.16.4"), member("server", LICTOR, SERVER_ROLE)], False),  # lictor 0.2
         ([member("other", CONSUL), member("server", LICTOR, SERVER_ROLE)], False),
         ([member("new", LICTOR, SERVER_ROLE), member("old", CONSUL, SERVER_ROLE)], True),
         ([member("new", LICTOR, SERVER_ROLE), member("old", CONSUL, SERVER_ROLE, Status.FAILED)], False),

@@ -9,11 +9,14 @@ from typing import Any
 import pytest
 
 from http_client.clouds import azure_account, google_account
-from model.errors import RpcError
+from model.errors import PermissionDenied, RpcError
+from model.structs.connect import CAConfiguration
+from server.certificate_authority.providers import sends_cloud_identity_elsewhere
 from server.certificate_authority.vault.cloud_login import fetch_proof
 from server.certificate_authority.vault.login import login_request, needs_cloud_proof
 from server.certificate_authority.vault.settings import AuthMethod, VaultSettings, with_environment
 from tests.agent.clouds.fake_cloud import Cloud
+from tests.server.endpoints.acl_server import acl_server
 
 
 @pytest.fixture
@@ -102,3 +105,31 @@ def test_the_environment_only_fills_in_what_the_settings_lack() -> None:
 def test_an_empty_file_is_no_secret_id() -> None:
     settings = VaultSettings(auth_method=AuthMethod("approle", "approle"))
     assert login_request(settings, {"role_id": "role", "secret_id": "\n"}).body == {"role_id": "role"}
+
+
+def configuration(**changes: Any) -> CAConfiguration:
+    method = {"Type": "azure", "Params": {"role": "mesh", "resource": "https://vault.example/"}}
+    settings = {"Address": "https://127.0.0.1:1", "RootPKIPath": "a", "IntermediatePKIPath": "b", "AuthMethod": method}
+    return CAConfiguration(provider="vault", config=settings | changes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"LeafCertTTL": "24h"}, False),
+        ({"Address": "https://127.0.0.1:2"}, True),
+        ({"TLSSkipVerify": True}, True),
+        ({"AuthMethod": {"Type": "azure", "Params": {"role": "mesh", "resource": "https://other.example/"}}}, True),
+        ({"Address": "https://127.0.0.1:2", "AuthMethod": {"Type": "azure", "Params": {"jwt": "own"}}}, False),
+    ],
+)
+def test_a_change_sends_the_identity_elsewhere_only_with_another_login(changes: dict[str, Any], expected: bool) -> None:
+    assert sends_cloud_identity_elsewhere(configuration(**changes), configuration()) is expected
+
+
+async def test_an_operator_cannot_have_the_identity_sent_to_itself(cloud: Cloud) -> None:
+    server = await acl_server()
+    await server.policy("operator", 'operator = "write"')
+    token = (await server.token("operator")).secret_id
+    with pytest.raises(PermissionDenied, match="acl:write"):
+        await server.call("ConnectCA.ConfigurationSet", config=configuration(Address=cloud.url), token=token)
