@@ -540,7 +540,12 @@ class Server(GossipPools):
         usage = USAGE.get()
         if usage is not None:
             passed = ForwardingInfo(passed.final, passed.datacenters, usage.address, passed.is_own)
-        return hide_bound_services(args, await self.pool.call(address, method, args, passed=passed))
+        try:
+            return hide_bound_services(args, await self.pool.call(address, method, args, passed=passed))
+        except (NoLeader, ConnectionError):
+            if self.wan is not None:
+                self.wan.mark_failed(address)
+            raise
 
     def _find_log_format(self, address: str) -> int | None:
         members = [*self.lan_servers(), *(self.wan.gossip.members() if self.wan is not None else ())]

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import logging
 import random
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +25,8 @@ from gossip.transport import GatewayTransport
 log = logging.getLogger("lictor.server")
 
 FLOOD_INTERVAL = 60.0
+AVOID_TIME = 120.0
+"""Seconds for which a server is tried last after it was unreachable, or had no leader."""
 JOIN_PORT_TAG = "wan_join_port"
 
 
@@ -68,6 +71,7 @@ class WanPool:
         self.gossip.on_event(self._on_gossip_event)
         self._wake = asyncio.Event()
         self._tasks = Tasks(log)
+        self._avoided_until: dict[str, float] = {}
         self.is_separated = False
         """Whether `force-leave` has removed the last server of the other datacenters, and none has joined since."""
 
@@ -132,7 +136,12 @@ class WanPool:
             if info.status is Status.ALIVE and info.datacenter.lower() == datacenter.lower()
         ]
         random.shuffle(addresses)
-        return addresses
+        now = time.monotonic()
+        return sorted(addresses, key=lambda address: max(now, self._avoided_until.get(address, now)))
+
+    def mark_failed(self, address: str) -> None:
+        """Put a server last in the routes for a while. Gossip does not show that it is cut off from its cluster."""
+        self._avoided_until[address] = time.monotonic() + AVOID_TIME
 
     def _on_gossip_event(self, event: Event) -> None:
         if isinstance(event, MemberEvent):

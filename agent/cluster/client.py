@@ -35,7 +35,7 @@ from gossip.options import PoolOptions
 from model.codec.wire import Wire
 from model.compat.log_formats import LogFormat
 from model.compat.newer_fields import check_receiver
-from model.errors import FORWARDED, NoServers, RateLimited, RpcError, ServerConnectionFailed, TooManyReads
+from model.errors import FORWARDED, NoLeader, NoServers, RateLimited, RpcError, ServerConnectionFailed, TooManyReads
 from model.go.text import go_quote
 from model.membership import ALL_SEGMENTS
 from model.metrics import METRICS
@@ -260,8 +260,8 @@ class Client(SubscribingCaller):
                     self.router.mark_failed(address)
                     if not self.config.has_gossip and isinstance(args, Query) and args.min_query_index:
                         deadline = loop.time() + hold  # It has been blocking. Its retry has no index.
-                elif address is not None and isinstance(error, TooManyReads):
-                    self.router.mark_failed(address)  # Each server has its own limit.
+                elif address is not None and isinstance(error, (TooManyReads, NoLeader)):
+                    self.router.mark_failed(address)  # Each server has its own limit, and may be cut off alone.
                 if loop.time() >= deadline or not is_retryable(error, is_read):
                     raise _to_rpc_error(error) from None
                 args = reset_index(args, error)

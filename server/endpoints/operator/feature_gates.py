@@ -3,10 +3,12 @@
 import json
 from typing import Final
 
+from gossip.consul import is_consul, is_older
+from gossip.core import Status
 from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES, GATES_OF_PROXIES, NAMESPACES
+from model.feature_gates import FEATURES, FULL_EXPORTS, GATES_OF_PROXIES, NAMESPACES
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
@@ -115,8 +117,20 @@ async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGate
     if args.name == NAMESPACES:
         await enable_namespaces(context, args.token)
     elif gate.reason != reason:
+        if args.name == FULL_EXPORTS and args.enabled and not gate.effective_enabled:
+            await _require_relay_support(context)
         require_current_servers(context, "feature gates", LogFormat.RELEASE_0_3)
         policy = json.dumps({**load_policy(store), args.name: reason}, sort_keys=True)
         entry = SystemMetadataEntry(key=POLICY, value=policy)
         await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
     return FeatureGateSetResponse(applied=True, feature=_find_gate(context.fsm.store, args.name))
+
+
+async def _require_relay_support(context: Context) -> None:
+    """Raise RpcError while an agent's Envoys would take a peer's relayed request for the mesh gateway's own."""
+    members = (member for member in await context.lan_members() if member.status is not Status.LEFT)
+    if any(is_older(member, (0, 9)) and not is_consul(member) for member in members):
+        raise RpcError(
+            f'feature gate "{FULL_EXPORTS}" needs lictor 0.9 on all agents: the proxies of older ones would not apply '
+            "the intentions for peers to routed requests; upgrade them, or remove failed ones with `force-leave`"
+        )
