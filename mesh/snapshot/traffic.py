@@ -87,7 +87,7 @@ from model.structs.routing import (
 
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
-RELAY_CERTIFICATE = "mesh-gateway"
+RELAY_CERTIFICATE = "gateway-identity"
 """The name of the `KeyPair` with which a mesh gateway relays requests."""
 PEER_CONNECTION_AGE = 30
 """Seconds for which an HTTP connection to a peer takes new requests."""

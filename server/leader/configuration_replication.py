@@ -199,7 +199,7 @@ class ConfigurationReplication:
                 log.warning("removing exported-services; to use the primary's, enable the gate %s", SHARED_EXPORTS)
                 return False
             try:
-                await enable_by_default(self._context, SHARED_EXPORTS)
+                await enable_by_default(self._context, [SHARED_EXPORTS])
             except RaftError as error:
                 raise RpcError(str(error)) from None
         return is_enabled(store, SHARED_EXPORTS)

@@ -1,7 +1,10 @@
 """Feature gates: who may switch them, what is stored, and that a feature which is off is off."""
 
+import contextlib
+
 import pytest
 
+from gossip.core import Member, Status
 from model.commands import FROM_CONSUL
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
@@ -134,3 +137,22 @@ async def test_proxies_work_as_in_consul_while_its_server_leads() -> None:
     server = FakeServer()
     server.fsm.last_type_byte = FROM_CONSUL
     assert {EXACT_CLAIMS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
+
+
+@pytest.mark.parametrize(
+    ("build", "status", "is_refused"),
+    [
+        ("1.16.4:lictor-0.8.0", Status.ALIVE, True),
+        ("1.16.4:lictor-0.8.0", Status.FAILED, True),
+        ("1.16.4", Status.ALIVE, True),
+        ("1.16.4:lictor-0.8.0", Status.LEFT, False),
+        ("1.16.4:lictor-0.9.0", Status.ALIVE, False),
+        ("1.16.4:0a1b2c3d", Status.ALIVE, False),
+    ],
+)
+async def test_full_exports_wait_for_older_agents(build: str, status: Status, is_refused: bool) -> None:
+    server = FakeServer()
+    server.lan = [Member("web-1", "10.0.0.1", 8301, {"role": "node", "build": build}, status)]
+    with pytest.raises(RpcError, match="on all agents") if is_refused else contextlib.nullcontext():
+        await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
+    assert is_enabled(server.store, FULL_EXPORTS) is not is_refused
