@@ -1,7 +1,7 @@
 """The TLS of an API gateway's listeners: the certificates that they present, and those that they request."""
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 from cryptography import x509
@@ -91,9 +91,7 @@ class PortChains:
         versions = TlsVersions(tls.min_version, tls.max_version, tuple(tls.cipher_suites or ()))
         pairs = [pair for item in bound.certificates or () if (pair := add_key_pair(draft, item)) is not None]
         valid = [_certificate_names(pair.certificate) if len(pairs) > 1 and not pair.in_files else () for pair in pairs]
-        best_certificates = {
-            host: next((at for at, names in enumerate(valid) if _any_covers(names, host)), 0) for host in own_hosts
-        }
+        best_certificates = {host: _choose_certificate(valid, host) for host in own_hosts}
         for number, pair in enumerate(pairs):
             offered = _offered_protocols(draft.protocol(listener.protocol))
             context = _validating_clients(ServerTls(False, (), pair.name, "", offered, versions), listener)
@@ -101,7 +99,10 @@ class PortChains:
             if names or not (own_hosts or number):
                 self._chains.append(FilterChain(handler, stat_prefix, context, server_names=names))
             others = tuple(name for name in valid[number] if not hosts or _any_covers(hosts, name))
-            if number and others:
+            if not number:  # The first one is the default, but a wildcard of another would take precedence over that.
+                wildcards = [name for later in valid[1:] for name in later if name.startswith("*.")]
+                others = tuple(name for name in others if name not in wildcards and _any_covers(wildcards, name))
+            if others:
                 self._extra_chains.append(FilterChain(handler, stat_prefix, context, server_names=others))
 
     def _own_tls(
@@ -140,6 +141,16 @@ def _validating_clients(tls: ServerTls, listener: api_gateway.APIGatewayListener
 def _offered_protocols(protocol: AppProtocol) -> tuple[str, ...]:
     """Return what a listener offers to clients: HTTP clients may choose HTTP/2, whatever the services speak."""
     return alpn_protocols("http2" if protocol == "http" else protocol)
+
+
+def _choose_certificate(names_of_each: Sequence[Sequence[str]], host: str) -> int:
+    """Return the position of the certificate with the most specific name that covers a host, or else 0."""
+
+    def rank(position: int) -> tuple[bool, int]:
+        names = names_of_each[position]
+        return host in names, max((len(name) for name in names if covers(name, host)), default=0)
+
+    return max(range(len(names_of_each)), key=rank, default=0)
 
 
 def _any_covers(names: Iterable[str], host: str) -> bool:

@@ -110,7 +110,7 @@ _PEER_META = catalog_messages.PEER_META.extend(
 )
 _SERVICE = catalog_messages.SERVICE.select(
     *("kind", "id", "service", "tags", "address", "meta", "port", "weights", "enable_tag_override"),
-    *("tagged_addresses", "socket_path", "enterprise_meta"),
+    *("tagged_addresses", "socket_path", "enterprise_meta", "locality"),
     proxy=catalog_messages.PROXY.select("destination_service_name", "destination_service_id"),
     connect=catalog_messages.CONNECT.select("native", peer_meta=_PEER_META),
 ).extend(ports=(20, Message(ServicePort, port=1, name=2, default=3)))  # Since Consul 1.22.

@@ -91,9 +91,9 @@ def exported_service(
 
 
 def without_details(row: CheckServiceNode) -> CheckServiceNode:
-    """Return an exported instance without tagged addresses, and without the ID and metadata of its node."""
+    """Return an exported instance without tagged addresses, localities, and the ID and metadata of its node."""
     node = row.node and Node(node=row.node.node, address=row.node.address, datacenter=row.node.datacenter)
-    service = row.service and msgspec.structs.replace(row.service, tagged_addresses=None)
+    service = row.service and msgspec.structs.replace(row.service, tagged_addresses=None, locality=None)
     return msgspec.structs.replace(row, node=node, service=service)
 
 
@@ -256,6 +256,7 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
         port=service.port,
         ports=service.ports,
         weights=service.weights,
+        locality=service.locality,
         namespace=service.namespace,
     )
     return _exported_row(row.node, exported, _worst_status(row.checks or ()))

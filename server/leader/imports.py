@@ -3,7 +3,7 @@
 Peers are not trusted: their data describes only their catalog, and never reaches ours.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -73,12 +73,19 @@ def find_wan_address(node: Node, gateway: NodeService) -> tuple[str, int]:
 
 
 def diff_service(
-    catalog: Catalog, peer: str, name: str, rows: Sequence[CheckServiceNode], has_namespaces: bool = False
+    catalog: Catalog,
+    peer: str,
+    name: str,
+    rows: Sequence[CheckServiceNode],
+    has_namespaces: bool = False,
+    on_invalid: Callable[[InvalidExport], None] = lambda error: None,
 ) -> Iterator[Change | None]:
     """Yield the changes that make a peer's catalog match its export of one service, or of the proxies in front of it.
 
     `name` is the one on the stream, and `has_namespaces` says whether both clusters have them. It yields None from time
     to time, so that other tasks can run even if nothing changes. Raises InvalidExport.
+
+    An invalid instance counts as absent, and is reported to `on_invalid`: it must not keep the others from changing.
     """
     if len(rows) > MAX_INSTANCES:
         raise InvalidExport(f"{name} has more than {MAX_INSTANCES} instances")
@@ -90,7 +97,11 @@ def diff_service(
         for number, row in enumerate(rows, 1):
             if number % CHUNK_SIZE == 0:
                 yield None
-            request = _without_conflicting_id(catalog, _registration(peer, service, row, has_namespaces))
+            try:
+                request = _without_conflicting_id(catalog, _registration(peer, service, row, has_namespaces))
+            except InvalidExport as error:
+                on_invalid(error)
+                continue
             assert request.service is not None
             exported.add(instance_key(request.node, request.service.id))
             if _is_changed(catalog, request):
@@ -163,11 +174,10 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
     ):
         raise InvalidExport(f"the peer says that {name} is a {service.kind}")
     # These go to our proxies unchanged, and an Envoy rejects all instances if one is invalid.
-    tagged = (service.tagged_addresses or {}).values()
-    if not all(0 <= port <= MAX_PORT for port in (service.port, *(item.port for item in tagged))):
+    node, service = _without_unusable_addresses(node, service)
+    if not 0 <= service.port <= MAX_PORT:
         raise InvalidExport(f"the peer says that {name} has a port that does not exist")
-    addresses = node.address, service.address, *(node.tagged_addresses or {}).values()
-    if any(item.startswith("/") for item in (*addresses, *(item.address for item in tagged))):
+    if _is_socket(node.address) or _is_socket(service.address):
         raise InvalidExport(f"the peer says that {name} is at a socket, which would be one of our own hosts")
     meta = service.connect.peer_meta or PeeringServiceMeta()
     if not all(item.isprintable() and len(item.encode()) <= MAX_SERVER_NAME for item in meta.sni or ()):
@@ -226,6 +236,24 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
         peer_name=peer,
         service=msgspec.structs.replace(request.service, peer_name=peer),
         checks=[msgspec.structs.replace(check, peer_name=peer) for check in request.checks or ()] or None,
+    )
+
+
+def _is_socket(address: str) -> bool:
+    return address.startswith("/")
+
+
+def _without_unusable_addresses(node: Node, service: NodeService) -> tuple[Node, NodeService]:
+    """Leave out the tagged addresses that are sockets, or have a port that does not exist."""
+    of_node = {tag: address for tag, address in (node.tagged_addresses or {}).items() if not _is_socket(address)}
+    of_service = {
+        tag: item
+        for tag, item in (service.tagged_addresses or {}).items()
+        if not _is_socket(item.address) and 0 <= item.port <= MAX_PORT
+    }
+    return (
+        msgspec.structs.replace(node, tagged_addresses=of_node or None),
+        msgspec.structs.replace(service, tagged_addresses=of_service or None),
     )
 
 

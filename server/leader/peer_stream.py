@@ -477,8 +477,12 @@ class PeerStream:
             self._report_imports()
             raise InvalidExport(f"{name} is in a namespace, and the importing cluster has not enabled namespaces")
         catalog = self._context.fsm.store.catalog.for_peer(peer)
-        await apply_changes(self._context, diff_service(catalog, peer, name, rows, self._shares_namespaces))
+        invalid: list[InvalidExport] = []
+        changes = diff_service(catalog, peer, name, rows, self._shares_namespaces, invalid.append)
+        await apply_changes(self._context, changes)
         await apply_changes(self._context, remove_empty_nodes(catalog, peer))
+        if invalid:
+            raise InvalidExport(f"{len(invalid)} of {len(rows)} instances are left out: {invalid[0]}")
 
     async def _import_roots(self, bundle: PeeringTrustBundle) -> None:
         """Trust a peer's CAs for its own trust domain.

@@ -85,7 +85,8 @@ class _CallsComposer:
         self._defaults = next((item for item in wanted.upstreams.value if item.destination_name == "*"), Upstream())
         draft.upstreams = [item for item in wanted.upstreams.value if item.destination_name != "*"]
         local = [(_virtual_service(x), x) for x in draft.upstreams if _may_have_virtual_address(x, draft.datacenter)]
-        self._named = {service for service, _ in local}
+        # An override only has settings for a service that the proxy may call anyway.
+        self._named = {service for service, item in local if not item.centrally_configured}
         self._explicit = {service: item for service, item in local if not item.destination_port}
 
     def compose(self) -> CallsComposition:

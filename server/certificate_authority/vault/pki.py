@@ -122,7 +122,8 @@ class Pki:
             if not response.is_ok:  # An engine that the operator has set up may stay as it is.
                 log.warning("%s", to_error(engine.mount_request("POST", "/tune"), response))
         elif mount.has_error("No secret engine mount") or mount.status == 404:
-            body = {"type": "pki", "description": "the mesh's certificates", "config": lease}
+            config = {**lease, "default_lease_ttl": lease["max_lease_ttl"]}  # For a root that is rotated in Vault.
+            body = {"type": "pki", "description": "the mesh's certificates", "config": config}
             yield from send_checked(engine.mount_request("POST", body=body), _NEEDS_POLICY)
         else:
             raise to_error(engine.mount_request("GET"), mount, _NEEDS_POLICY)
@@ -204,7 +205,7 @@ class Pki:
                     self.leaf_engine.request("POST", "config/issuers", {"default": new}), _NEEDS_POLICY
                 )
                 yield from self._delete_issuer(old)
-        yield from self._write_role()
+        yield from self.write_role()
         return True
 
     def _delete_issuer(self, issuer: str) -> Plan[None]:
@@ -222,7 +223,7 @@ class Pki:
         if response.text("key_id"):
             yield self.leaf_engine.request("DELETE", f"key/{response.text('key_id')}")
 
-    def _write_role(self) -> Plan[None]:
+    def write_role(self) -> Plan[None]:
         """Write the role, which takes names only from the signing request's parameters, never from the CSR."""
         body = {
             "allow_any_name": True,

@@ -54,6 +54,8 @@ class VaultProvider:
             or roots.is_renewal_due(current, time.time())
         ):
             current = await self._new_issuer(chain, self._sign)
+        else:
+            await self._session.run(self._pki.write_role())  # Nothing so far has needed a valid token.
         return _to_root(current, chain, active)
 
     async def renew_issuer(self, active: CARoot) -> IssuingRoot:

@@ -204,7 +204,7 @@ async def test_exports_that_an_earlier_release_copied_stay_shared_if_peers_may_u
     if has_peer:
         await propose(secondary, CommandType.PEERING, PeeringWrite(peering=Peering(id=secondary.uuid(), name="west")))
     if entry == "outdated":
-        await enable_by_default(secondary, RESTRICT_PROXY_CODE)
+        await enable_by_default(secondary, [RESTRICT_PROXY_CODE])
     if entry != "copy":
         await export("*")
     await secondary.copy()

@@ -11,7 +11,7 @@ import pytest
 from eventloop import offload
 from model.codec.wire import Wire
 from model.commands import CommandType
-from model.feature_gates import PEERED_PORTS
+from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.store.watches import Watch
 from model.structs.catalog import (
     CheckServiceNode,
@@ -194,18 +194,43 @@ def row(**service: Any) -> CheckServiceNode:
         msgspec.structs.replace(row(), checks=[HealthCheck(check_id="serfHealth")]),
         row(port=70_000),
         row(port=-1),
-        row(tagged_addresses={"wan": ServiceAddress(address="10.0.0.1", port=1 << 40)}),
         row(weights=Weights(passing=1 << 40)),
         row(address="/run/own.sock"),
-        row(tagged_addresses={"wan": ServiceAddress(address="/run/own.sock", port=1)}),
         msgspec.structs.replace(row(), node=Node(node="n", address="/run/own.sock")),
         row(connect=ServiceConnect(peer_meta=PeeringServiceMeta(sni=["a" * 256]))),
         row(connect=ServiceConnect(peer_meta=PeeringServiceMeta(sni=["a\0"]))),
     ],
 )
-def test_an_export_with_unrelated_data_is_rejected(said: CheckServiceNode) -> None:
+async def test_an_invalid_instance_is_left_out_and_the_others_change(said: CheckServiceNode) -> None:
+    server, invalid = FakeServer(), list[InvalidExport]()
+    await hear(server, {"web": [row(), row(id="gone")]})
+    known = server.store.catalog.for_peer("east")
+    await apply_changes(server, diff_service(known, "east", "web", [row(id="new"), said], False, invalid.append))
+    assert ([one.service.id for one in known.instances], len(invalid)) == (["new"], 1)
+
+
+def test_an_export_of_another_service_is_rejected() -> None:
     with pytest.raises(InvalidExport):
-        list(diff_service(FakeServer().store.catalog, "east", "web", [said]))
+        list(diff_service(FakeServer().store.catalog, "east", "web", [row(service="db")]))
+
+
+@pytest.mark.parametrize("unusable", [ServiceAddress("/run/own.sock", 1), ServiceAddress("10.0.0.1", 1 << 40)])
+def test_an_instance_is_imported_without_its_unusable_tagged_addresses(unusable: ServiceAddress) -> None:
+    lan = {"lan": ServiceAddress("10.0.0.1", 80)}
+    node = Node(node="n", address="10.0.0.1", tagged_addresses={"wan": "/run/own.sock"})
+    said = msgspec.structs.replace(row(tagged_addresses={"wan": unusable, **lan}), node=node)
+    ((_, request),) = filter(None, diff_service(FakeServer().store.catalog, "east", "web", [said]))
+    assert (request.service.tagged_addresses, request.tagged_addresses) == (lan, None)
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+async def test_a_locality_is_one_of_the_details_of_full_exports(is_full: bool) -> None:
+    server = await exporter()
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=is_full)
+    service = {"ID": "web", "Service": "web", "Port": 80, "Locality": {"Region": "eu"}}
+    await server.call_wire("Catalog.Register", {"Node": "n", "Address": "10.0.0.9", "Service": service})
+    (found,) = decode(Instances, encode(Instances(nodes=exported(server)["web"]))).nodes
+    assert (found.service.locality is not None) is is_full
 
 
 async def test_imports_stay_in_the_peers_own_catalog() -> None:

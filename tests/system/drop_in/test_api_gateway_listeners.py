@@ -93,6 +93,18 @@ def test_a_certificate_without_alternative_names_is_chosen_by_its_common_name(li
     assert call_with_tls(port, "any", "old.example") == ("CN=old.example", 200)
 
 
+@pytest.mark.parametrize(
+    ("order", "hostname"), [(("exact", "wildcard"), ""), (("wildcard", "exact"), "api.eu.example.com")]
+)
+def test_an_exact_name_wins_over_a_wildcard(server, listen, order, hostname):
+    server.write_entry("inline-certificate", "exact", **self_signed("exact", "api.eu.example.com"))
+    server.write_entry("inline-certificate", "wildcard", **self_signed("wildcard", "*.example.com"))
+    port = listen(certificates=order, hostname=hostname)
+    until(lambda: call_with_tls(port, "api.eu.example.com", "api.eu.example.com") == ("CN=exact", 200))
+    if not hostname:
+        assert call_with_tls(port, "shop.example.com", "shop.example.com") == ("CN=wildcard", 200)
+
+
 def test_a_listener_with_a_host_accepts_any_server_name(listen):
     port = listen(certificates=("first",), hostname="shop.example")
     until(lambda: call_with_tls(port, "shop.example", "shop.example") == ("CN=first", 200))

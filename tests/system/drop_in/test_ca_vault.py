@@ -1,5 +1,6 @@
 """Vault as the CA: narrow policies, short-lived tokens, and engines that operators have set up."""
 
+import time
 import uuid
 
 import pytest
@@ -74,6 +75,20 @@ def test_existing_engines_need_no_permission_for_mounts(server, vault):
     """
     use(server, vault, root, intermediate, vault.token(rules))
     assert issue(server)
+
+
+def test_a_wrong_token_is_refused_and_signing_goes_on(server, vault):
+    root, intermediate = mount_root(vault), mount(vault)
+    use(server, vault, root, intermediate)
+    assert configure(server, vault, root, intermediate, "mistyped").status == 500
+    assert issue(server)
+
+
+def test_a_root_that_is_rotated_in_vault_lasts_for_years(server, vault):
+    root = new_path()
+    use(server, vault, root, new_path())
+    rotated = vault.ask("POST", f"{root}/root/rotate/internal", {"common_name": "next", "key_type": "ec"})
+    assert rotated["data"]["expiration"] > time.time() + 9 * 365 * 86400
 
 
 def test_new_engines_need_no_permission_to_read_mounts(lab, vault):

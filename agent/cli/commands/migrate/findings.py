@@ -67,7 +67,11 @@ def check_ca(configuration: dict[str, Any]) -> Iterator[Finding]:
         if "_" in key and key not in ("auth_method", "cluster_id", "test_state"):
             advice = "Remove it with `consul connect ca set-config`, or spell it as the API does."
             yield Finding(DIFFERS, f"connect.ca_config.{key}", "Consul ignores it, but lictor does not", advice)
-    method = normalize_keys(configuration.get("Config")).get("authmethod")  # Settings from files keep their spelling.
+    settings = normalize_keys(configuration.get("Config"))  # Those from files keep their spelling.
+    if provider == "vault" and str(settings.get("address")).startswith("unix:"):
+        advice = "Let Vault or its agent also listen at a loopback address, and use that."
+        yield Finding(MUST, "connect.ca_config.address", "lictor does not reach Vault through a socket", advice)
+    method = settings.get("authmethod")
     kind = normalize_keys(method).get("type") if isinstance(method, dict) else None
     if provider == "vault" and kind == "alicloud":
         text = f"lictor cannot log in to Vault with the credentials of {kind}"

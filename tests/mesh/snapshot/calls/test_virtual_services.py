@@ -132,3 +132,12 @@ async def test_a_service_that_has_registered_only_its_sidecar_gets_a_chain() -> 
     assert not await find_chains(world, "only")
     await allow_only(world, "only")
     assert await find_chains(world, "only")
+
+
+@pytest.mark.parametrize("allowed", ["db", "other"])
+async def test_an_override_alone_gives_no_chain(allowed: str) -> None:
+    world = await create_world()
+    await allow_only(world, allowed)
+    overrides = [{"Name": "db", "ConnectTimeoutMs": 7000}]
+    await world.write(Kind="service-defaults", Name="web", UpstreamConfig={"Overrides": overrides})
+    assert bool(await find_chains(world, "db")) == (allowed == "db")

@@ -42,6 +42,8 @@ def test_the_cluster_state_is_checked() -> None:
     assert found(migration_findings.check_ca({"Provider": "aws-pca"})) == [(MUST, "connect.ca_provider")]
     ignored = {"Provider": "consul", "Config": {"leaf_cert_ttl": "1h", "LeafCertTTL": "2h", "cluster_id": "a"}}
     assert found(migration_findings.check_ca(ignored)) == [(DIFFERS, "connect.ca_config.leaf_cert_ttl")]
+    at_socket = {"Provider": "vault", "Config": {"Address": "unix:///run/vault.sock"}}
+    assert found(migration_findings.check_ca(at_socket)) == [(MUST, "connect.ca_config.address")]
     in_alicloud = {"Provider": "vault", "Config": {"auth_method": {"type": "alicloud"}}}
     assert found(migration_findings.check_ca(in_alicloud)) == [(MUST, "connect.ca_config.auth_method")]
     assert found(
