@@ -416,6 +416,8 @@ class ApiRequest:
             )
 
         def complete(reply: Any) -> tuple[Any, int]:
+            if (limit := self._find_age_limit(args)) is not None and _age(reply) > limit:
+                return None, _age(reply)  # `finish` might raise a 404 that is just as old.
             return finish(self._translate_addresses(reply)), _age(reply)
 
         result, _ = await self._enforce_max_stale(
@@ -452,16 +454,20 @@ class ApiRequest:
         self, args: Wire, ask: Callable[[Any], Awaitable[Any]], age: Callable[[Any], int]
     ) -> Any:
         """Return the result of `ask`; if its `age` (nanoseconds) exceeds `?max_stale`, ask the leader again."""
-        if self._max_stale is None or not isinstance(args, Query) or not args.allow_stale:
+        if (limit := self._find_age_limit(args)) is None:
             return await ask(args)
         try:
-            if age(result := await ask(args)) <= self._max_stale:
+            if age(result := await ask(args)) <= limit:
                 return result
         except QueryNotFound:  # An error does not report its age.
             pass
         self._max_stale = None
         self.params.pop("stale", None)
         return await ask(msgspec.structs.replace(args, allow_stale=False))
+
+    def _find_age_limit(self, args: Wire) -> int | None:
+        """Return the nanoseconds by which the reply to a call may be old; None if its age does not matter."""
+        return self._max_stale if isinstance(args, Query) and args.allow_stale else None
 
     def json(self, value: Any, meta: Meta | None = None, consistency: bool = True, status: int = 200) -> ApiResponse:
         """Return a JSON response with the headers of a read."""

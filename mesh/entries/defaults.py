@@ -281,7 +281,7 @@ def _check_access_logs(logs: AccessLogsConfig) -> None:
         raise RpcError("cannot specify both access log JSONFormat and TextFormat")
     if logs.json_format:
         try:
-            parse_json(logs.json_format.encode())
+            parse_json(logs.json_format.encode(), allow_trailing=False)
         except JsonError as error:
             reason = str(error).replace("unexpected EOF", "unexpected end of JSON input")
             raise RpcError(f"invalid access log json for JSON format: {reason}") from None

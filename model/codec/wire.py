@@ -239,6 +239,8 @@ def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
         expression = _wire_expression(field.kind, value, field.optional, names)
         is_struct = isinstance(field.kind, type) and issubclass(field.kind, Wire) and not field.optional
         is_set = f"{value} != {names.add(field.kind())}" if is_struct else value
+        if field.optional and field.kind in (int, float):  # Zero is a value, as behind a pointer in Go.
+            is_set = f"{value} is not None"
         if field.wire_omit:
             expression = f"{expression} if {is_set} else None"
             omissions.append(f"if not ({is_set}): del d[{field.name!r}]")

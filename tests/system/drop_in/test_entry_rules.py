@@ -176,3 +176,16 @@ def test_the_global_protocol_may_have_a_capital(lab):
     server = lab.start_server()
     server.write_entry("proxy-defaults", "global", Config={"Protocol": "http"})
     server.write_entry("service-router", "web")
+
+
+def test_an_ejection_share_of_zero_is_kept(server):
+    check = {"MaxEjectionPercent": 0, "BaseEjectionTime": 0}
+    server.write_entry("service-defaults", "never-ejects", UpstreamConfig={"Defaults": {"PassiveHealthCheck": check}})
+    stored = server.get("config/service-defaults/never-ejects")["UpstreamConfig"]["Defaults"]["PassiveHealthCheck"]
+    assert {key: stored.get(key) for key in check} == check
+
+
+def test_a_log_format_with_text_after_it_is_refused(server):
+    logs = {"Enabled": True, "JSONFormat": '{"code": "%RESPONSE_CODE%"}}'}
+    response = server.send("PUT", "config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
+    assert (response.status, "invalid access log json" in response.text) == (500, True)
