@@ -118,6 +118,11 @@ def find_without_namespaces(members: Iterable[Member]) -> list[Member]:
     return [member for member in members if member.status is not Status.LEFT and _lacks_namespaces(member)]
 
 
+def is_older_lictor(member: Member, first: tuple[int, int]) -> bool:
+    """Return whether an agent is a release of lictor before the `first`."""
+    return is_older(member, first) and not is_consul(member)
+
+
 def is_older(member: Member, first: tuple[int, int]) -> bool:
     """Return whether an agent is Consul, or a release of lictor before the `first`."""
     release = _RELEASE.match(read_release(member))

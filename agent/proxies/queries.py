@@ -8,8 +8,8 @@ import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders, require_whole
 from agent.proxies.composer import Token
-from agent.proxies.consul_nodes import ConsulNodes, ListMembers
 from agent.proxies.key_discovery import KeyDiscovery
+from agent.proxies.node_agents import ListMembers, NodeAgents
 from agent.proxies.plugins.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
 from mesh.snapshot.dependencies import (
@@ -20,7 +20,7 @@ from mesh.snapshot.dependencies import (
     KeysAddress,
     PluginModule,
 )
-from mesh.snapshot.egress.gateway_names import ConfiguredByConsul
+from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.errors import AccessDenied
 from model.structs.base import Query
 from rpc.caller import Caller
@@ -57,8 +57,8 @@ class Queries:
             caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
         elif isinstance(dependency, PluginModule):
             caller = self.modules.acquire(dependency)
-        elif isinstance(dependency, ConfiguredByConsul):
-            caller = ConsulNodes(dependency.nodes, self._list_members)
+        elif isinstance(dependency, AgentsOfNodes):
+            caller = NodeAgents(dependency.nodes, self._list_members)
         long_poll = _DependencyPoll(self, caller, dependency, token)
         long_poll.start()
         return long_poll

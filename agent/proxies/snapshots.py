@@ -16,7 +16,7 @@ import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders
 from agent.proxies.composer import Composer, Follower, Results, Source, Token
-from agent.proxies.consul_nodes import ListMembers
+from agent.proxies.node_agents import ListMembers
 from agent.proxies.queries import Queries
 from agent.proxies.shared_calls import CallsSource
 from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload

@@ -93,14 +93,19 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
 
 
 def with_loose_claims(rules: Iterable[Rule]) -> tuple[Rule, ...]:
-    """Return rules that accept any issuer, and lists as claims, as they did before 0.9."""
+    """Return rules as before 0.9: any issuer and lists as claims count, and a denial for a token denies only that."""
 
     def loosen(part: _WithTokens) -> _WithTokens:
         tokens = tuple(msgspec.structs.replace(token, is_exact=False) for token in part.jwt)
         return msgspec.structs.replace(part, jwt=tokens)
 
+    def loosen_permission(permission: Permission) -> Permission:
+        is_final = permission.is_final and permission.action == "allow"
+        return msgspec.structs.replace(loosen(permission), is_final=is_final)
+
     return tuple(
-        msgspec.structs.replace(loosen(rule), permissions=tuple(map(loosen, rule.permissions))) for rule in rules
+        msgspec.structs.replace(loosen(rule), permissions=tuple(map(loosen_permission, rule.permissions)))
+        for rule in rules
     )
 
 

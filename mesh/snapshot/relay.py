@@ -20,6 +20,7 @@ from mesh.requests import HeaderChanges, HeaderMatch, Route, VirtualHost
 from mesh.snapshot.dependencies import Identity, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import FilterChain, HttpProxy, KeyPair, RouteTable, ServerTls
+from mesh.snapshot.proxy_agents import find_agents
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import RELAY_CERTIFICATE, UpstreamOptions, alpn_protocols, translate_chain
 from model.namespaces import ANY_NAMESPACE, stored
@@ -47,7 +48,7 @@ def compose_relay(
         return
     draft.certificates[RELAY_CERTIFICATE] = KeyPair(RELAY_CERTIFICATE, leaf.certificate, leaf.private_key)
     draft.peers.update(bundles)
-    targets = find_relay_targets(chain, exports)
+    targets = [item for item in find_relay_targets(chain, exports) if _checks_relayed_callers(draft, item.service_ref)]
     options = UpstreamOptions(relay_targets=frozenset(target.id for target in targets))
     traffic = translate_chain(draft, _for_all_callers(chain), trust_domain, options)
     authorization = Authorization(
@@ -78,6 +79,14 @@ def compose_relay(
     )
     server_names = tuple(naming.peered_sni(service, peer, trust_domain) for peer in bundles)
     yield FilterChain(with_filters(proxy, traffic.routes), naming.relay_stats(service), tls, server_names)
+
+
+def _checks_relayed_callers(draft: Draft, service: ServiceRef) -> bool:
+    """Return whether all proxies of a service apply the intentions for peers to relayed requests."""
+    if find_agents(draft, service).has_older:
+        draft.add_problem(f"the requests of peers are not routed to {service}: an agent of its proxies is before 0.9")
+        return False
+    return True
 
 
 def _for_all_callers(chain: CompiledDiscoveryChain) -> CompiledDiscoveryChain:

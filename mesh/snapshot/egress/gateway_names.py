@@ -5,52 +5,11 @@ name without its prefix. Later ones accept both.
 """
 
 from mesh import naming
-from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
-from model.structs.base import Meta, Query
+from mesh.snapshot.proxy_agents import find_agents
 from model.structs.catalog import ServiceRef
-from model.structs.catalog_rpc import IndexedCheckServiceNodes, ServiceSpecificRequest
-
-
-class ProxyNodes(Dependency[tuple[str, ...]], frozen=True):
-    """The nodes of a service's proxies and terminating gateways."""
-
-    method = "Health.ServiceNodes"
-    is_of_catalog = True
-    service: str
-    datacenter: str
-
-    def request(self) -> Query:
-        return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter, connect=True)
-
-    def extract(self, reply: IndexedCheckServiceNodes) -> tuple[str, ...]:
-        return tuple(sorted({row.node.node for row in reply.nodes or () if row.node is not None}))
-
-
-class ConsulReply(Meta, frozen=True):
-    """The reply to a `ConfiguredByConsul`; it never leaves the agent."""
-
-    is_consul: bool = False
-
-
-class ConfiguredByConsul(Dependency[bool], frozen=True):
-    """Whether Consul configures the proxies of any of some nodes. The agent answers from the members that it knows."""
-
-    poll = 5.0
-    is_of_catalog = True
-    nodes: tuple[str, ...]
-    datacenter: str
-
-    def request(self) -> Query:
-        return Query()
-
-    def extract(self, reply: ConsulReply) -> bool:
-        return reply.is_consul
 
 
 def choose_server_name(draft: Draft, service: ServiceRef, server_name: str) -> str:
     """Return the form of a name from `naming.destination_sni` that the gateways of a service accept."""
-    nodes = draft.require(ProxyNodes(service.name, draft.datacenter, namespace=service.namespace))
-    if nodes and draft.require(ConfiguredByConsul(nodes, draft.datacenter)):
-        return naming.destination_cluster(server_name)
-    return server_name
+    return naming.destination_cluster(server_name) if find_agents(draft, service).has_consul else server_name

@@ -3,7 +3,7 @@
 import json
 from typing import Final
 
-from gossip.consul import is_consul, is_older
+from gossip.consul import is_older_lictor
 from gossip.core import Status
 from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
@@ -129,7 +129,7 @@ async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGate
 async def _require_relay_support(context: Context) -> None:
     """Raise RpcError while an agent's Envoys would take a peer's relayed request for the mesh gateway's own."""
     members = (member for member in await context.lan_members() if member.status is not Status.LEFT)
-    if any(is_older(member, (0, 9)) and not is_consul(member) for member in members):
+    if any(is_older_lictor(member, (0, 9)) for member in members):
         raise RpcError(
             f'feature gate "{FULL_EXPORTS}" needs lictor 0.9 on all agents: the proxies of older ones would not apply '
             "the intentions for peers to routed requests; upgrade them, or remove failed ones with `force-leave`"

@@ -52,3 +52,15 @@ async def test_translated_intentions_with_claims_get_the_dialect():
     world = await write_permission("allow", "login")
     entry, _ = world.server.store.config_entries.get("service-intentions", "web")
     assert with_kubernetes_dialect(entry).meta == {DIALECT: KUBERNETES}
+
+
+@pytest.mark.parametrize("is_exact", [True, False])
+@pytest.mark.parametrize("action", ["allow", "deny"])
+async def test_after_an_upgrade_a_denial_for_a_token_leaves_other_requests_to_later_permissions(action, is_exact):
+    world = await write_permission("allow", "login")
+    await world.server.call("Operator.FeatureGateSet", name=EXACT_CLAIMS, enabled=is_exact)
+    everything = {"HTTP": {"PathPrefix": "/"}}
+    permissions = [{"Action": action, "JWT": TOKEN, **everything}, {"Action": "allow", **everything}]
+    await world.write(Kind="service-intentions", Name="web", Sources=[{"Name": "client", "Permissions": permissions}])
+    (table,) = (await world.compose(await world.sidecar("web"))).routes
+    assert table.authorization.rules[0].permissions[0].is_final == (is_exact or action == "allow")

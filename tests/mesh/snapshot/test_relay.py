@@ -158,3 +158,14 @@ def test_denying_a_relayed_caller_is_a_revocation() -> None:
     earlier = Authorization("admin", TRUST, relayed=EAST)
     assert may_revoke(earlier, True, Authorization("admin", TRUST, (denial,), relayed=EAST), True)
     assert may_revoke(earlier, True, Authorization("admin", TRUST), True)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_no_request_is_relayed_to_a_proxy_that_would_take_it_for_the_gateways_own(world, is_older) -> None:
+    await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, Service="admin")
+    world.has_older_agents = is_older
+    gateway = await compose_gateway(world)
+    relayed = [endpoints for name, endpoints in dict(gateway.endpoints).items() if "Relay" in name]
+    assert relayed and any(relayed) is not is_older
+    assert any("before 0.9" in problem for problem in gateway.problems) is is_older

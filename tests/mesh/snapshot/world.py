@@ -17,8 +17,8 @@ from mesh.snapshot.calls.transparent import CallsComposition, compose_calls
 from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
-from mesh.snapshot.egress.gateway_names import ConfiguredByConsul
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
+from mesh.snapshot.proxy_agents import Agents, AgentsOfNodes
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
 from model.scoped_ids import ScopedID
@@ -62,6 +62,7 @@ class World:
         self.activator_ports: ActivatorPorts = ()
         self.modules: dict[str, ModuleState] = {}
         self.consul_nodes: set[str] = set()
+        self.has_older_agents = False
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
         self.composed_calls: set[SharedCalls] = set()
@@ -132,8 +133,9 @@ class World:
             )
         if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
-        if isinstance(dependency, ConfiguredByConsul):
-            return not self.consul_nodes.isdisjoint(dependency.nodes)
+        if isinstance(dependency, AgentsOfNodes):
+            nodes = set(dependency.nodes)
+            return Agents(has_consul=bool(nodes & self.consul_nodes), has_older=bool(nodes) and self.has_older_agents)
         if isinstance(dependency, PluginModule):
             return self.modules.get(dependency.url, ModuleState(problem="is being pulled"))
         try:

@@ -1,6 +1,6 @@
 import pytest
 
-from agent.proxies.consul_nodes import ConsulNodes
+from agent.proxies.node_agents import NodeAgents
 from gossip.consul import CLIENT_ROLE, SERVER_ROLE
 from gossip.core import Member, Status
 from model.structs.base import Query
@@ -28,5 +28,13 @@ async def test_a_node_is_configured_by_its_agent_or_else_by_the_servers(members,
     async def list_members():
         return members
 
-    reply = await ConsulNodes(["gateway"], list_members).call("", Query())
-    assert reply.is_consul == is_consul
+    reply = await NodeAgents(["gateway"], list_members).call("", Query())
+    assert reply.has_consul == is_consul
+
+
+@pytest.mark.parametrize(("build", "is_older"), [(LICTOR, True), ("1.16.4:lictor-0.9.0", False), (CONSUL, False)])
+async def test_only_earlier_releases_of_lictor_are_older(build, is_older):
+    async def list_members():
+        return [member("web", build), member("other", LICTOR)]
+
+    assert (await NodeAgents(["web"], list_members).call("", Query())).has_older == is_older
