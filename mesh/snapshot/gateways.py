@@ -448,7 +448,10 @@ def _list_egresses(
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), address)
         if link.service_kind != "service":  # It has no instances besides.
             return
-    for subset, definition in _subsets(resolver):
+    subsets = dict(_subsets(resolver))
+    default = resolver.default_subset if resolver is not None else ""
+    subsets[""] = subsets.get(default) or subsets[""]  # For callers that know no resolver, such as native ones.
+    for subset, definition in subsets.items():
         dependency = Endpoints(
             service.name,
             datacenter,
@@ -461,7 +464,7 @@ def _list_egresses(
         for port in ("", *dict(draft.instances(dependency).ports)):
             instances = draft.instances(msgspec.structs.replace(dependency, port=port))
             # Callers fail over from a subset, but not from the whole service: its checks may be all that is broken.
-            endpoints = instances.failing if instances.failing and not subset else instances.endpoints
+            endpoints = instances.failing if instances.failing and not (subset or default) else instances.endpoints
             yield _Egress(name, definition, endpoints, port=port)
 
 

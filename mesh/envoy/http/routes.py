@@ -232,7 +232,7 @@ def _header_option(name: str, value: str, action: str) -> dict[str, Any]:
     return {
         "header": {"key": name, "value": escape_header_value(value)},
         "append_action": action,
-        "keep_empty_value": True,
+        "keep_empty_value": action == "OVERWRITE_IF_EXISTS_OR_ADD",  # Otherwise the caller's own value would stay.
     }
 
 

@@ -6,6 +6,7 @@ error texts as recorded from Consul 1.16 where there are any.
 
 import re
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from model.codec.wire import Wire
 from model.go.json import JsonError, encode_json, parse_json
@@ -84,7 +85,7 @@ def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) ->
     except LoginRefused as error:
         raise InvalidSettings(f"Config.ServiceAccountJWT is not a valid JWT: {error}") from None
     url = config_fields.host if "://" in config_fields.host else f"https://{config_fields.host}"
-    problem = find_url_problem(url) or ("it has a user" if "@" in url else "")
+    problem = find_url_problem(url) or ("it has a user" if "@" in urlsplit(url).netloc else "")
     if problem:
         raise InvalidSettings(f"Config.Host is invalid: {problem}")
     mapping = None
@@ -111,6 +112,7 @@ def _headers(settings: KubernetesSettings) -> tuple[tuple[str, str], ...]:
 
 def review_request(settings: KubernetesSettings, token: str) -> HttpRequest:
     """Return the request that verifies a token. Raises LoginRefused if the token is malformed."""
+    token = token.strip()  # As read from a file.
     try:
         parse_token(token)
     except LoginRefused as error:
@@ -118,6 +120,13 @@ def review_request(settings: KubernetesSettings, token: str) -> HttpRequest:
     body = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
     url = f"{settings.url}/apis/authentication.k8s.io/v1/tokenreviews"
     return HttpRequest("POST", url, _headers(settings), encode_json(body), settings.authorities)
+
+
+def find_retry_delay(response: HttpResponse) -> int | None:
+    """Return the seconds after which a busy API wants a request again; None if it does not."""
+    seconds = response.headers.get("retry-after", "")
+    is_busy = response.status == 429 or response.status >= 500
+    return int(seconds) if is_busy and re.fullmatch(r"\d{1,4}", seconds, re.ASCII) else None
 
 
 def parse_review(response: HttpResponse) -> ServiceAccount:

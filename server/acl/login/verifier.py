@@ -49,6 +49,7 @@ MAX_REQUESTS = 32
 """Maximum concurrent requests."""
 _RETRY_DELAY = 0.2
 """Seconds before the first retry of a request to AWS; doubled each time."""
+_KUBERNETES_RETRIES = 10
 _WITHOUT_WHITESPACE = str.maketrans("", "", " \t\r\n")
 
 
@@ -214,12 +215,12 @@ class Verifier:
 
     async def _verify_kubernetes(self, settings: kubernetes.KubernetesSettings, bearer_token: str) -> Identity:
         try:
-            response = await self._fetch(kubernetes.review_request(settings, bearer_token))
+            response = await self._fetch_from_kubernetes(kubernetes.review_request(settings, bearer_token))
         except http_request.RequestFailed as error:
             raise LoginRefused(f"lookup failed: {error}") from None
         service_account = kubernetes.parse_review(response)
         try:
-            response = await self._fetch(kubernetes.account_request(settings, service_account))
+            response = await self._fetch_from_kubernetes(kubernetes.account_request(settings, service_account))
         except http_request.RequestFailed as error:
             raise LoginRefused(f"annotation lookup failed: {error}") from None
         identity = kubernetes.to_identity(service_account, response)
@@ -227,6 +228,17 @@ class Verifier:
             return identity
         # The verified name, not that of the annotation, which anyone in the account's namespace can choose.
         return identity._replace(account=f"{service_account.namespace}/{service_account.name}")
+
+    async def _fetch_from_kubernetes(self, request: HttpRequest) -> HttpResponse:
+        """Send a request to Kubernetes' API, and again while that is busy and says when to retry."""
+        response = await self._fetch(request)
+        for _ in range(_KUBERNETES_RETRIES):
+            delay = kubernetes.find_retry_delay(response)
+            if delay is None or delay >= LOGIN_TIMEOUT:
+                break
+            await asyncio.sleep(delay)
+            response = await self._fetch(request)
+        return response
 
     async def _verify_aws(self, settings: aws_settings.AwsSettings, bearer_token: str) -> Identity:
         requests = aws_iam.parse_bearer_token(settings, bearer_token)

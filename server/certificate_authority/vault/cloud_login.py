@@ -66,7 +66,8 @@ def _find_aws_credentials(params: Strings, env: Strings, sts: str) -> Credential
     if "access_key" in params or "secret_key" in params:
         keys = _require(params, "access_key"), _require(params, "secret_key"), params.get("session_token")
         return aws_account.validate_credentials(*keys)
-    if "filename" in params:  # Only its keys count: a file that a caller names must not run a `credential_process`.
+    if "filename" in params and not env.get("AWS_ACCESS_KEY_ID"):
+        # Only its keys count: a file that a caller names must not run a `credential_process`.
         files = {**env, "AWS_SHARED_CREDENTIALS_FILE": params["filename"]}
         profile = aws_account.load_profile(files, env.get("AWS_PROFILE") or params.get("profile", "default"))
         names = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")

@@ -386,3 +386,14 @@ async def test_bind_addresses_may_be_several_blocks_as_consul_stores_them(world:
     service = await world.register("n", "10.0.0.8", Service="gw", Kind="terminating-gateway", Port=3, Proxy=proxy)
     found = await world.compose(service)
     assert [(item.address, item.port) for item in found.listeners] == [("10.0.0.2", 1), ("10.0.0.3", 2)]
+
+
+async def test_a_terminating_gateway_applies_the_default_subset_to_the_plain_name(world: World) -> None:
+    for address, tag in (("10.0.1.1", "old"), ("10.0.1.2", "new")):
+        await world.register(f"legacy-{tag}", address, Service="legacy", Port=80, Tags=[tag])
+    subsets = {"new": {"Filter": '"new" in Service.Tags'}}
+    await world.write(Kind="service-resolver", Name="legacy", Subsets=subsets, DefaultSubset="new")
+    await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "legacy"}])
+    found = await world.compose(await gateway(world, "terminating-gateway"))
+    (plain,) = (endpoints for name, endpoints in dict(found.endpoints).items() if name.startswith("legacy."))
+    assert [endpoint.address for endpoint in plain] == ["10.0.1.2"]

@@ -58,6 +58,9 @@ def test_only_the_keys_of_a_named_file_count(cloud: Cloud, tmp_path: Path) -> No
     with pytest.raises(RpcError, match="credentials of aws"):
         prove(cloud, "aws", filename=str(file), profile="b")
     assert not marker.exists()
+    settings = VaultSettings("https://vault", auth_method=AuthMethod("aws", "aws", {"filename": str(file)}))
+    proof = fetch_proof(settings, {"AWS_ACCESS_KEY_ID": "ENVIRONMENT", "AWS_SECRET_ACCESS_KEY": "s"})
+    assert "Credential=ENVIRONMENT/" in authorization(proof)
 
 
 def test_azure_sends_the_token_and_the_names_of_the_machine(cloud: Cloud) -> None:

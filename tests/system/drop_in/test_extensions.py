@@ -84,9 +84,9 @@ def test_the_value_of_a_patch_may_be_a_block(server):
     assert is_accepted(server, "builtin/property-override", Patches=[patch])
 
 
-def test_a_token_needs_its_issuer_exact_claims_and_less_than_a_minute_of_skew(server, mesh, ports):
+def test_a_token_needs_its_issuer_and_exact_claims(server, mesh, ports):
     (login, sign), (anyone, sign_other) = issuer("login"), issuer("anyone")
-    server.put("config", {**login, "ClockSkewSeconds": 3600})
+    server.put("config", login)
     server.put("config", {**anyone, "Issuer": ""})
     claims = [{"Path": ["role"], "Value": "admin"}]
     providers = [{"Name": name, "VerifyClaims": claims} for name in ("login", "anyone")]

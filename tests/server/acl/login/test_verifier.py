@@ -329,3 +329,23 @@ async def test_aws_requests_are_retried_when_it_cannot_answer(monkeypatch: pytes
     assert "error code 503" in await refused(Verifier(ask), method("aws-iam", **config), bearer())
     answers += [None] * 3
     assert "connection refused" in await refused(Verifier(ask), method("aws-iam", **config), bearer())
+
+
+async def test_a_busy_kubernetes_is_asked_again_about_a_token_from_a_file(tmp_path: Path) -> None:
+    token, asked = sign(usual()), list[HttpRequest]()
+    user = {"username": "system:serviceaccount:default:web", "uid": "1"}
+    responses = [
+        HttpResponse(429, {"retry-after": "0"}, b""),
+        HttpResponse(201, {}, json.dumps({"status": {"authenticated": True, "user": user}}).encode()),
+        HttpResponse(200, {}, b'{"metadata": {}}'),
+    ]
+
+    async def ask(question: HttpRequest) -> HttpResponse:
+        asked.append(question)
+        return responses[len(asked) - 1]
+
+    async with counterpart(tmp_path) as here:
+        kubernetes = method("kubernetes", Host=f"{here.url}/clusters/a@b", CACert=here.ca, ServiceAccountJWT=token)
+        identity = await Verifier(ask).verify(kubernetes, token + "\n")
+    assert identity.variables["serviceaccount.name"] == "web"
+    assert json.loads(asked[1].body)["spec"]["token"] == token
