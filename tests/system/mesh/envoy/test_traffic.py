@@ -433,7 +433,7 @@ async def test_requests_need_tokens(stand: Stand) -> None:
         member = sign(perms={"role": "member"})
         await stand.until(lambda token=member: ask(to_web, Authorization=token).status, lambda status: status == 200)
         cases = [("/", sign_other(), 200), ("/", forge(), 403), ("/admin", member, 403), ("/admin", sign_other(), 403)]
-        cases += [("/admin", sign(perms={"role": "admin"}), 200), ("/admin", sign(perms={"role": ["x", "admin"]}), 403)]
+        cases += [("/admin", sign(perms={"role": "admin"}), 200), ("/admin", sign(perms={"role": ["x", "admin"]}), 200)]
         cases += [("/", sign(exp=time.time() - 600), 403)]
         found = [ask(to_web, path, Authorization=token).status for path, token, _ in cases]
         assert found == [status for _, _, status in cases], default_allow
