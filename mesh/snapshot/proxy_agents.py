@@ -45,8 +45,9 @@ class AgentsOfNodes(Dependency[Agents], frozen=True):
         return reply
 
 
-def find_agents(draft: Draft, service: ServiceRef) -> Agents:
-    """Return what configures the proxies and terminating gateways of a local service."""
+def find_agents(draft: Draft, service: ServiceRef) -> Agents | None:
+    """Return what configures the proxies and terminating gateways of a local service; None if that is unknown."""
     nodes = draft.require(ProxyNodes(service.name, draft.datacenter, namespace=service.namespace))
-    agents = draft.require(AgentsOfNodes(nodes, draft.datacenter)) if nodes else None
-    return Agents() if agents is None else agents
+    if nodes is None:
+        return None
+    return draft.require(AgentsOfNodes(nodes, draft.datacenter)) if nodes else Agents()

@@ -83,7 +83,10 @@ def compose_relay(
 
 def _checks_relayed_callers(draft: Draft, service: ServiceRef) -> bool:
     """Return whether all proxies of a service apply the intentions for peers to relayed requests."""
-    if find_agents(draft, service).has_older:
+    agents = find_agents(draft, service)
+    if agents is None:  # The draft has the reason.
+        return False
+    if agents.has_older:
         draft.add_problem(f"the requests of peers are not routed to {service}: an agent of its proxies is before 0.9")
         return False
     return True

@@ -12,4 +12,5 @@ from model.structs.catalog import ServiceRef
 
 def choose_server_name(draft: Draft, service: ServiceRef, server_name: str) -> str:
     """Return the form of a name from `naming.destination_sni` that the gateways of a service accept."""
-    return naming.destination_cluster(server_name) if find_agents(draft, service).has_consul else server_name
+    agents = find_agents(draft, service)
+    return naming.destination_cluster(server_name) if agents is not None and agents.has_consul else server_name

@@ -7,7 +7,9 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.revocation import may_revoke
 from mesh.proxy_code import UNPRIVILEGED
+from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
+from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
 from model.store.watches import Watch
@@ -169,3 +171,18 @@ async def test_no_request_is_relayed_to_a_proxy_that_would_take_it_for_the_gatew
     relayed = [endpoints for name, endpoints in dict(gateway.endpoints).items() if "Relay" in name]
     assert relayed and any(relayed) is not is_older
     assert any("before 0.9" in problem for problem in gateway.problems) is is_older
+
+
+async def test_no_request_is_relayed_while_the_agents_of_the_target_are_unknown(world) -> None:
+    await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, Service="admin")
+    answer = world.answer
+
+    async def answer_without_members(dependency):
+        return Unavailable("no members") if isinstance(dependency, AgentsOfNodes) else await answer(dependency)
+
+    world.answer = answer_without_members
+    gateway = await compose_gateway(world)
+    relayed = [endpoints for name, endpoints in dict(gateway.endpoints).items() if "Relay" in name]
+    assert relayed and not any(relayed)
+    assert any("no members" in problem for problem in gateway.problems)
