@@ -9,6 +9,7 @@ import msgspec
 
 from mesh.exports import parse_stream_name
 from mesh.services.ports import MAX_PORTS, is_port_name
+from mesh.snapshot.endpoints import is_socket_path
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL
@@ -177,7 +178,7 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
     node, service = _without_unusable_addresses(node, service)
     if not 0 <= service.port <= MAX_PORT:
         raise InvalidExport(f"the peer says that {name} has a port that does not exist")
-    if _is_socket(node.address) or _is_socket(service.address):
+    if is_socket_path(node.address) or is_socket_path(service.address):
         raise InvalidExport(f"the peer says that {name} is at a socket, which would be one of our own hosts")
     meta = service.connect.peer_meta or PeeringServiceMeta()
     if not all(item.isprintable() and len(item.encode()) <= MAX_SERVER_NAME for item in meta.sni or ()):
@@ -239,17 +240,13 @@ def _registration(peer: str, exported: ServiceRef, row: CheckServiceNode, has_na
     )
 
 
-def _is_socket(address: str) -> bool:
-    return address.startswith("/")
-
-
 def _without_unusable_addresses(node: Node, service: NodeService) -> tuple[Node, NodeService]:
     """Leave out the tagged addresses that are sockets, or have a port that does not exist."""
-    of_node = {tag: address for tag, address in (node.tagged_addresses or {}).items() if not _is_socket(address)}
+    of_node = {tag: address for tag, address in (node.tagged_addresses or {}).items() if not is_socket_path(address)}
     of_service = {
         tag: item
         for tag, item in (service.tagged_addresses or {}).items()
-        if not _is_socket(item.address) and 0 <= item.port <= MAX_PORT
+        if not is_socket_path(item.address) and 0 <= item.port <= MAX_PORT
     }
     return (
         msgspec.structs.replace(node, tagged_addresses=of_node or None),

@@ -196,6 +196,7 @@ def row(**service: Any) -> CheckServiceNode:
         row(port=-1),
         row(weights=Weights(passing=1 << 40)),
         row(address="/run/own.sock"),
+        row(address="@own"),
         msgspec.structs.replace(row(), node=Node(node="n", address="/run/own.sock")),
         row(connect=ServiceConnect(peer_meta=PeeringServiceMeta(sni=["a" * 256]))),
         row(connect=ServiceConnect(peer_meta=PeeringServiceMeta(sni=["a\0"]))),
