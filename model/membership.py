@@ -125,6 +125,8 @@ class MembersRequest(Wire, frozen=True):
 
     segment: str = ""
     token: str = ""
+    nodes: list[str] | None = None
+    """Only the members with these names, from any segment. Servers before 0.9 ignore this."""
 
 
 class MemberList(Wire, frozen=True):

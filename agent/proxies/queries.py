@@ -58,7 +58,7 @@ class Queries:
         elif isinstance(dependency, PluginModule):
             caller = self.modules.acquire(dependency)
         elif isinstance(dependency, AgentsOfNodes):
-            caller = NodeAgents(dependency.nodes, self._list_members)
+            caller = NodeAgents(dependency.nodes, self._list_members, self._caller)
         long_poll = _DependencyPoll(self, caller, dependency, token)
         long_poll.start()
         return long_poll

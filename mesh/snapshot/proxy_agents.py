@@ -31,7 +31,7 @@ class Agents(Meta, frozen=True):
 
 
 class AgentsOfNodes(Dependency[Agents], frozen=True):
-    """The agents that configure the proxies of some nodes. This agent answers from the members that it knows."""
+    """The agents that configure the proxies of some nodes. This agent answers, from the members."""
 
     poll = 5.0
     is_of_catalog = True

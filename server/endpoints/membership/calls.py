@@ -7,7 +7,7 @@ from collections.abc import Collection
 from eventloop.fairness import Slices
 from gossip.attached_members import compose_member, to_row
 from gossip.consul import SERVER_ROLE, summarize_segments
-from gossip.core import Status
+from gossip.core import Member, Status
 from model.codec.wire import WireError, pack, unpack
 from model.compat.log_formats import LogFormat
 from model.errors import NoLeader, RpcError
@@ -120,13 +120,26 @@ async def force_leave(context: Context, args: LeaveRequest) -> bool:
 async def list_members(context: Context, args: MembersRequest) -> MemberList:
     """Return the members that the caller may read."""
     authz = authorizer(context, args)
-    members, rows, slices = await context.lan_members(args.segment), [], Slices()
+    members = await (context.lan_members(args.segment) if args.nodes is None else _find_members(context, args.nodes))
+    rows, slices = [], Slices()
     for member in members:
         if authz.node_read(member.name):
             rows.append(to_row(member))
         if slices.is_over:
             await slices.pause()
     return MemberList(rows, len(rows) < len(members))
+
+
+async def _find_members(context: Context, names: Collection[str]) -> list[Member]:
+    """Return the members with some names. A name occurs twice while its agent moves to another segment."""
+    members, slices = [], Slices()
+    for name in dict.fromkeys(names):
+        members += context.find_in_pools(name)
+        if (attached := find_stored_agent(context.fsm.store, name, context.datacenter)) is not None:
+            members.append(attached)
+        if slices.is_over:
+            await slices.pause()
+    return members
 
 
 @local("Membership.Query")

@@ -68,3 +68,32 @@ def test_an_upgrade_shows_peers_nothing_new(tmp_path):
 
         far.put(f"operator/feature/{FULL_EXPORTS}", {"Enabled": True})
         until(lambda: observe() == (["a"], ["admin", "admin", "legacy"]))
+
+
+def test_a_gateway_without_gossip_routes_nothing_to_an_agent_of_0_8(tmp_path):
+    """That agent's Envoy would take the denied peer for the gateway, and admit it."""
+    with Lab(LICTOR, tmp_path / "new") as new, Lab(program(checkout("5e77d02")), tmp_path / "old") as old:
+        far, near = new.start_server(datacenter="far"), new.start_server()
+        establish_peering(near, far)
+        far.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
+        route = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}
+        far.write_entry("service-router", "api", Routes=[route])
+        far.write_entry("service-intentions", "admin", Sources=[{"Name": "web", "Peer": "dc1", "Action": "deny"}])
+        far.write_entry("exported-services", "default", Services=[{"Name": "api", "Consumers": [{"Peer": "dc1"}]}])
+        edge_ports, returning_ports = ({"grpc": port} for port in free_ports(2))
+        edge = new.launch(datacenter="far", gossip=False, retry_join=[far.address("server")], ports=edge_ports)
+        edge.ready()
+        returning = old.start_client(far, node_name="returning", ports=returning_ports)
+        meshes = {agent: new.enter_context(Mesh(agent, agent.folder / "mesh")) for agent in (far, near, edge)}
+        meshes[far].service("api")
+        old.enter_context(Mesh(returning, returning.folder / "mesh")).service("admin")
+        until(lambda: far.get("health/connect/admin?passing"))
+        gateway_port, port = free_ports(2)
+        gateway = {"Kind": "mesh-gateway", "Name": "edge", "Address": "127.0.0.1", "Port": gateway_port}
+        edge.put("agent/service/register", gateway)
+        meshes[edge].envoy("edge", "-proxy-id=edge")
+        upstream = {"DestinationName": "api", "DestinationPeer": "far", "LocalBindPort": port}
+        meshes[near].service("web", proxy={"Upstreams": [upstream]})
+
+        until(lambda: call(port) == "api")
+        assert {ask(port, "/admin")[0] for _ in range(10)} == {503}
