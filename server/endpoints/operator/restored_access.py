@@ -10,6 +10,7 @@ from model.acl.identities import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID
 from model.invitations import SECRETS_KEY, group_by_host, is_management
 from model.structs.acl import ACLLink, ACLPolicy, ACLToken
 from model.structs.operator import SystemMetadataEntry
+from server.acl.resolver import FORMER_SECRET_KEY, MANAGEMENT_SECRET_KEY
 from server.endpoints.acl import invitations, removals
 from server.query.context import Context
 from server.snapshot_archive import ArchiveMeta
@@ -40,9 +41,13 @@ def capture_membership(context: Context) -> Membership | None:
     )
 
 
-def keep_access(store: Store, meta: ArchiveMeta, caller: ACLToken | None, membership: Membership | None) -> bool:
+def keep_access(
+    store: Store, meta: ArchiveMeta, caller: ACLToken | None, membership: Membership | None, management_secret: str
+) -> bool:
     """Change the store of an archive, before it is restored; returns whether it may differ from the archive now."""
     is_changed = store.metadata.rows.delete(SECRETS_KEY) is not None or membership is not None
+    if _keep_management_secret(store, management_secret):
+        is_changed = True
     if membership is not None:
         _keep_membership(store, meta, membership)
     if caller is not None and caller.accessor_id != ANONYMOUS_ID and not store.acl.token_by_secret(caller.secret_id):
@@ -52,6 +57,18 @@ def keep_access(store: Store, meta: ArchiveMeta, caller: ACLToken | None, member
         is_changed = True
     store.journal.commit()
     return is_changed
+
+
+def _keep_management_secret(store: Store, secret: str) -> bool:
+    """Keep the servers' current secret, so that no expired one is valid again; returns whether the archive differed."""
+    had_former = store.metadata.rows.delete(FORMER_SECRET_KEY) is not None
+    if store.metadata.value(MANAGEMENT_SECRET_KEY) == secret:
+        return had_former
+    if secret:
+        store.metadata.rows.put(SystemMetadataEntry(key=MANAGEMENT_SECRET_KEY, value=secret))
+    else:
+        store.metadata.rows.delete(MANAGEMENT_SECRET_KEY)
+    return True
 
 
 def _keep_membership(store: Store, meta: ArchiveMeta, membership: Membership) -> None:

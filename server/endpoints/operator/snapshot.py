@@ -164,7 +164,7 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
     can_unstash = not find_older_servers(context, LogFormat.RELEASE_0_8)
     membership = capture_membership(context)
     caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
-    adapt = partial(keep_access, caller=caller, membership=membership)
+    adapt = partial(keep_access, caller=caller, membership=membership, management_secret=context.management_secret)
     index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash, adapt)
     if has_namespaces and not context.fsm.store.namespaces.enabled:
         try:

@@ -8,15 +8,17 @@ import pytest
 from gossip.core import Member, Status
 from mesh.identity.agent_ca import create_authority
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import ACLNotFound, RpcError
 from model.invitations import SECRETS_KEY, agent_accessor, parse_invitation, user_accessor
 from model.structs.acl import ACLToken
 from model.structs.connect import CAConfiguration, CARequest
 from model.structs.operator import SnapshotRequest
 from rpc.snapshot_stream import RESTORE, SAVE
 from server.acl.agent_offers import JoinOffer
+from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.endpoints.acl.tokens import create_token
 from server.endpoints.operator.snapshot import handle_snapshot
+from server.leader.access import create_builtins
 from server.query.context import ServerMember
 from server.query.writes import propose
 from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
@@ -138,3 +140,16 @@ async def test_a_host_learns_only_with_its_own_token_that_it_is_admitted():
     assert not (await server.call("Cluster.HostStatus", node="one", agent_secret=str(uuid.uuid4()))).is_admitted
     with pytest.raises(RpcError, match="another token"):
         await server.call("Cluster.HostStatus", node="one", agent_secret=user)
+
+
+async def test_a_restore_revives_no_expired_secret_of_the_servers():
+    server = await create_cluster(is_invited=False)
+    secret, archive = server.store.metadata.value(MANAGEMENT_SECRET_KEY), await save(server)
+    await create_builtins(server)
+    server.management_secret = server.store.metadata.value(MANAGEMENT_SECRET_KEY)
+    server.now += 16 * 60
+    await restore(server, archive)
+    await create_builtins(server)
+    with pytest.raises(ACLNotFound):
+        server.acl.authorizer(secret)
+    assert server.acl.authorizer(server.management_secret).allowed("acl", "write")
