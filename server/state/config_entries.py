@@ -220,8 +220,12 @@ class ConfigEntries:
         """
         if watch is not None:
             watch.track(topics.entry(_folded(key)))
-        entries = self._by_folded_key.find(_folded(key)) if key.kind in CASE_INSENSITIVE_KINDS else []
+        entries = self.list_spellings(key)
         return entry_name(entries[0]) if len(entries) == 1 else key.name
+
+    def list_spellings(self, key: EntryKey) -> list[ConfigEntry]:
+        """Return the entries that have a name in any case; none for the kinds that need the exact name."""
+        return self._by_folded_key.find(_folded(key)) if key.kind in CASE_INSENSITIVE_KINDS else []
 
     def lookup(self, watch: Watch | None = None, visited: set[Stored] | None = None) -> Lookup:
         """Return a function that finds entries; it tracks its reads on the watch.

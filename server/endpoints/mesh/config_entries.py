@@ -54,6 +54,7 @@ from server.compat.bound_gateways import hide_bound_services
 from server.compat.dialects import restore_dialect
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.discovery.sameness import lacks_groups_and_namespaces
+from server.endpoints.mesh.deleted_spellings import is_deleted_spelling, record_deleted_spelling
 from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import (
     authorize_entry,
@@ -220,8 +221,10 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
     if isinstance(args.entry, ProxyConfigEntry):
         check_proxy_defaults_name(args.entry.name)
     entry, authz = _place_entry(context, args)
-    entry = _as_stored(context.fsm.store, authz, entry)
+    if not is_deleted_spelling(context.fsm.store, entry_key(entry)):
+        entry = _as_stored(context.fsm.store, authz, entry)
     require_change(context.fsm.store, authz, entry)
+    await record_deleted_spelling(context, entry_key(entry))
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":
         await confirm_leadership(context)

@@ -6,7 +6,14 @@ from typing import Any
 import msgspec
 
 from mesh import intentions as logic
-from mesh.entries.intentions import check_unambiguous, check_unqualified, copy_intentions, find
+from mesh.entries.intentions import (
+    apply_change,
+    check_change,
+    check_unambiguous,
+    check_unqualified,
+    copy_intentions,
+    find,
+)
 from mesh.entries.permissions import uppercase_methods
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
@@ -339,10 +346,13 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     require_known_fields(context, intention)
     mutation = create_mutation(context, intention)
     request = IntentionRequest(op=args.op, datacenter=args.datacenter or context.datacenter, mutation=mutation)
+    is_written = False
     if inherited is not None:  # The intentions to `Web` have applied to `web`, so its own entry starts as a copy.
-        copy = copy_intentions(inherited, destination.name)
-        await write_entry(context, ConfigEntryRequest("upsert-cas", request.datacenter, copy))
-    await change_intention(context, request)
+        changed = apply_change([copy_intentions(inherited, destination.name)], args.op, mutation, check_change)
+        creation = ConfigEntryRequest("upsert-cas", request.datacenter, changed)
+        is_written = await write_entry(context, creation, checks_audit=True)
+    if not is_written:
+        await change_intention(context, request)
     return mutation.value.legacy_id if mutation.value is not None else ""
 
 

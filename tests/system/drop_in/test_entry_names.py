@@ -73,6 +73,15 @@ def test_the_owner_of_a_service_can_deny_what_another_spelling_allows(server, na
     assert len(server.get(f"config/service-intentions/{name}", token)["Sources"]) == 2
 
 
+@pytest.mark.usefixtures("lictor_only")
+def test_a_refused_intention_leaves_no_copy_of_another_spelling(server, name):
+    server.write_entry("service-intentions", name.upper(), Sources=sources(shop="allow"))
+    token = server.create_token(f'service "{name}" {{ policy = "write" intentions = "write" }}')
+    path = f"connect/intentions/exact?source=bot&destination={name}"
+    assert server.send("PUT", path, {"Action": "maybe"}, token).status == 500
+    assert spellings(server, "service-intentions", name) == [name.upper()]
+
+
 def test_entries_are_listed_regardless_of_case(server):
     for name in ("b", "C", "A"):
         server.write_entry("service-resolver", name)

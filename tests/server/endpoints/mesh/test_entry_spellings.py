@@ -18,8 +18,13 @@ async def test_each_of_two_stored_spellings_is_reached_by_its_exact_name() -> No
     await server.call("ConfigEntry.Apply", entry=ServiceConfigEntry(name="Web", protocol="http"))
     await server.call("ConfigEntry.Delete", entry=ServiceConfigEntry(name="WEB"))
     assert stored() == {"web": "", "Web": "http"}
+    for _ in range(2):
+        await server.call("ConfigEntry.Delete", entry=ServiceConfigEntry(name="web"))
+        assert stored() == {"Web": "http"}
+    await server.call("ConfigEntry.Delete", entry=ServiceConfigEntry(name="Web"))
+    await server.call("ConfigEntry.Apply", entry=ServiceConfigEntry(name="Web"))
     await server.call("ConfigEntry.Delete", entry=ServiceConfigEntry(name="web"))
-    assert stored() == {"Web": "http"}
+    assert stored() == {}
 
 
 async def test_proxies_get_only_the_entry_with_their_spelling() -> None:
