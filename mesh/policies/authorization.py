@@ -123,6 +123,14 @@ class Authorization(Part, frozen=True):
     """Further trust domains whose callers may connect; see `mesh.policies.federation`."""
     relayed: tuple[tuple[str, str], ...] = ()
     """The peers (name, domain) for whose services a mesh gateway may make requests; see `mesh.snapshot.relay`."""
+    further_ports_only: tuple[str, ...] = ()
+    """The names of the `peers` that would bypass the service's routes if they connected to its default port."""
+
+    def at_default_port(self) -> "Authorization":
+        """Return the authorization without the peers that may connect only to further ports."""
+        if not self.further_ports_only:
+            return self
+        return replace(self, peers=tuple(peer for peer in self.peers if peer[0] not in self.further_ports_only))
 
     def enforce_audited(self) -> "Authorization":
         """Return the authorization as it would be if the intentions in audit mode were enforced."""

@@ -56,6 +56,7 @@ def compose_authorization(
         has_namespaces=has_namespaces,
         audit_rules=audit_rules,
         relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in bundles if not bundle.roots),
+        further_ports_only=tuple(peer.peer for peer in peers if peer.further_ports_only),
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
     return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization

@@ -270,7 +270,11 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
 
     def extract(self, reply: IndexedTrustBundles) -> tuple[TrustBundle, ...]:
         bundles = (item for item in reply.bundles or () if item.root_pems)
-        direct = (TrustBundle(item.trust_domain, tuple(item.root_pems or ()), item.peer_name) for item in bundles)
+        restricted = reply.further_ports_only or ()
+        direct = (
+            TrustBundle(item.trust_domain, tuple(item.root_pems or ()), item.peer_name, item.peer_name in restricted)
+            for item in bundles
+        )
         return *direct, *(TrustBundle(item.trust_domain, (), item.peer_name) for item in reply.relayed or ())
 
 

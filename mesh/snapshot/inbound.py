@@ -139,6 +139,8 @@ def compose_ports(
     for name, number in (("", proxy.local_service_port), *port_numbers.items()):
         declared = (name and protocols.string(name)) or settings.protocol
         protocol, authorization = draft.protocol(declared), authorization_at(number)
+        if not name:
+            authorization = authorization.at_default_port()
         if authorization.policy_providers and declared in L7_PROTOCOLS and not draft.registration.reads_http:
             draft.add_problem("a workload-policy verifies tokens, which needs Envoy, so all calls are denied")
             authorization = msgspec.structs.replace(authorization, policies=(*authorization.policies, _NEEDS_ENVOY))

@@ -44,6 +44,8 @@ class TrustBundle(Part, frozen=True):
     trust_domain: str
     roots: tuple[str, ...]
     peer: str = ""
+    further_ports_only: bool = False
+    """Whether the peer reaches the default port of the service that asked only by the routes of mesh gateways."""
 
 
 class KeyPair(Part, frozen=True):

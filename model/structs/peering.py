@@ -159,6 +159,8 @@ class IndexedTrustBundles(Meta, frozen=True):
     bundles: list[PeeringTrustBundle] | None = None
     relayed: Annotated[list[PeeringTrustBundle] | None, WIRE_OMIT] = None
     """Those of the peers whose requests mesh gateways relay to the service."""
+    further_ports_only: Annotated[list[str] | None, WIRE_OMIT] = None
+    """The peers of `bundles` that may not connect to the service's default port."""
 
 
 class PeeringTokenRequest(Wire, frozen=True):

@@ -100,6 +100,8 @@ class Callers(NamedTuple):
 
     direct: set[str]
     relayed: set[str]
+    at_further_ports: set[str]
+    """The peers that may connect only to the named ports other than the default one, to which no routes apply."""
     last_index: int
 
 
@@ -109,17 +111,18 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
     exports, index = effective_exports(store, watch, namespace)
     index = max(index, gates_index(store))
     if exports is None or not is_enabled(store, FULL_EXPORTS, watch):
-        return Callers(consuming_peers(exports, service), set(), index)
+        return Callers(consuming_peers(exports, service), set(), set(), index)
     if watch is not None:
         for kind in ROUTING_KINDS:
             watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind)))
-    direct, relayed, visited = set[str](), set[str](), {namespace}
+    direct, relayed, at_further_ports, visited = set[str](), set[str](), set[str](), {namespace}
     lookup = entries.lookup(watch, visited)
     if store.namespaces.enabled:  # Routes of other namespaces may lead to an exported service, but must wake no read.
         relayed = consuming_peers(exports, service)
     for name in list_aliases(store, service):
         if name.namespace != namespace or not (peers := consuming_peers(exports, name)):
             continue
+        connecting = direct
         if (chain := find_relayed_chain(name, lookup, datacenter)) is not None:
             if any(target.service_ref == service for target in find_relay_targets(chain, exports)):
                 relayed |= peers
@@ -127,10 +130,11 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
             index = max(index, changed)
             if not any(len(row.service.proxy.local_service_ports or ()) > 1 for row in proxies):
                 continue  # Only calls to further ports bypass the routes.
+            connecting = at_further_ports
         target = find_peer_target(name, lookup, datacenter)
         if service in (name, target.service):
-            direct |= peers if name == service else calling_peers(exports, name, target)
-    return Callers(direct, relayed, max(index, entries.index_in(*visited)))
+            connecting.update(peers if name == service else calling_peers(exports, name, target))
+    return Callers(direct, relayed, at_further_ports - direct, max(index, entries.index_in(*visited)))
 
 
 def list_aliases(store: Store, service: ServiceRef) -> set[ServiceRef]:

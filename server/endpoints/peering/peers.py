@@ -183,7 +183,8 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     deleted = {row.name for row in peerings if row.state == DELETING}  # A bundle stays until the imports are gone.
     bundles = [item for item in bundles if item.peer_name not in deleted]
     return IndexedTrustBundles(
-        bundles=[item for item in bundles if item.peer_name in callers.direct],
+        bundles=[item for item in bundles if item.peer_name in callers.direct | callers.at_further_ports],
+        further_ports_only=sorted(callers.at_further_ports) or None,
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
         index=max(index, changed, callers.last_index),
     )

@@ -144,7 +144,12 @@ async def test_further_ports_are_passed_on_unread(world) -> None:
         (False, ("lictor-port/metrics",)),
     ]
     assert gateway.endpoints[SNI] == gateway.endpoints[f"web.{TAIL}"]
-    assert await list_callers(world, web) == (EAST, EAST)
+    assert await list_callers(world, web) == ((), EAST)
+    (inbound,) = (item for item in (await world.compose(web)).listeners if item.direction == "inbound")
+    assert {chain.protocols: chain.tls.peers for chain in inbound.chains} == {
+        (): (),
+        ("lictor-port/metrics",): ("east",),
+    }
     assert len(offer(world).ports) == 2
 
 

@@ -111,13 +111,14 @@ def call(port, path="/", **headers):
         return 0, ""
 
 
-def call_as(server, name, folder, port, server_name, path="/", headers=None):
+def call_as(server, name, folder, port, server_name, path="/", headers=None, protocols=()):
     """Return the status of a request with the certificate of a service, as its own proxy could send it; 0 for none."""
     leaf, pair = server.get(f"agent/connect/ca/leaf/{name}"), folder / f"{name}.pem"
     pair.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.load_cert_chain(pair)
+    context.set_alpn_protocols(protocols)
     with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
         try:
             plain = socket.create_connection(("127.0.0.1", port), timeout=30)
@@ -193,6 +194,30 @@ def test_no_caller_gains_rights_by_headers(exporter, importer, tmp_path):
 def test_a_peer_cannot_bypass_the_routes(exporter, importer, tmp_path, service):
     server_name = f"{service}.default.far.internal.{trust_domain(exporter.server)}"
     assert call_as(importer, "web", tmp_path, exporter.gateway_port, server_name) in (0, 403)
+
+
+@pytest.mark.usefixtures("from_lictor", "ports")
+def test_a_further_port_leads_a_peer_past_no_route(exporter, importer, tmp_path):
+    far, further = exporter.server, Service("metrics")
+    exporter.mesh.callback(further.shutdown)
+    numbers = {"main": exporter.services["late"].server_port, "metrics": further.server_port}
+    named = [{"Name": name, "Port": number, "Default": name == "main"} for name, number in numbers.items()]
+    far.write_entry("service-router", "ported", Routes=[route("/admin", "admin")])
+    far.write_entry("service-intentions", "ported", Sources=[allow("web")])
+    exporter.mesh.service("ported", Port=0, Ports=named)
+    export(far, *EXPORTED, "ported")
+
+    def call_port(port, protocol):
+        server_name = f"ported.default.default.dc1.external.{trust_domain(far)}"
+        return call_as(importer, "web", tmp_path, port, server_name, "/admin/secret", protocols=[protocol])
+
+    try:
+        until(lambda: call_port(exporter.gateway_port, "lictor-port/metrics") == 200)
+        until(lambda: call_port(exporter.gateway_port, "lictor-port/main") == 403)
+        sidecar = far.get("agent/service/ported-sidecar-proxy")["Port"]
+        assert [call_port(sidecar, f"lictor-port/{name}") for name in numbers] == [0, 200]
+    finally:
+        export(far, *EXPORTED)
 
 
 @pytest.mark.usefixtures("from_lictor")
