@@ -152,6 +152,28 @@ def test_the_intentions_of_the_target_decide_about_the_rewritten_request(ports):
     assert [call(ports["api"], path)[0] for path in ("/admin/secret", "/old/secret")] == [403, 403]
 
 
+@pytest.mark.usefixtures("from_lictor")
+@pytest.mark.parametrize(
+    ("key", "field", "value"),
+    [
+        ("source.trustDomain", "Values", "{peer}"),
+        ("source.trustDomain", "NotValues", "cluster.local"),
+        ("source.namespace", "NotValues", "default"),
+        ("source.principal", "Values", "*"),
+    ],
+)
+def test_a_workload_policy_sees_the_peer_as_the_caller(exporter, importer, ports, key, field, value):
+    condition = {"Key": key, field: [value.format(peer=trust_domain(importer))]}
+    denial = {"Action": "deny", "Rules": [{"Sources": [{"Conditions": [condition]}]}]}
+    until(lambda: call(ports["api"], "/admin") == (200, "admin"))
+    exporter.server.write_entry("workload-policy", "local", Selector={"Services": ["admin"]}, Authorization=denial)
+    try:
+        until(lambda: call(ports["api"], "/admin")[0] == 403)
+    finally:
+        exporter.server.call("DELETE", "config/workload-policy/local")
+    until(lambda: call(ports["api"], "/admin") == (200, "admin"))
+
+
 def test_a_route_leads_through_a_terminating_gateway(from_lictor, ports):
     until(lambda: call(ports["api"], "/ext") == (200, "legacy"))
 
