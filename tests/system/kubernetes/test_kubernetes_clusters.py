@@ -139,6 +139,15 @@ def test_the_terminating_gateway_obeys_intentions(clusters: Clusters) -> None:
     type_block(clusters, block_with("kind: TerminatingGateway"))
 
 
+def test_a_router_applies_to_the_calls_of_a_peers_pod(clusters: Clusters) -> None:
+    route = {"match": {"http": {"pathExact": "/moved"}}, "destination": {"prefixRewrite": "/index.html"}}
+    clusters.east.apply(entry("ServiceRouter", "web", {"routes": [route]}))
+    call = "kubectl --context west exec deploy/shop -- curl -s 127.0.0.1:5000/moved"
+    type_until_seen(clusters.desk, call, "web in east\n", seconds=300)
+    clusters.east.kubectl("delete", "servicerouter", "web")
+    type_until_seen(clusters.desk, call, "File not found", seconds=300)
+
+
 def token(plane: ControlPlane) -> str:
     return str(plane.get("secret", "peering-token")["data"]["data"])
 
