@@ -214,7 +214,8 @@ class Persistence(Part, frozen=True):
 class JwtRequirement(Part, frozen=True):
     """A token that must come with a request: from a provider, with claims (path into the token, expected value).
 
-    If it `is_exact`, a list that contains the value does not count, nor does a provider without an issuer.
+    If it `is_exact`, a list that contains the value does not count, nor does a provider without an issuer,
+    nor a token that is more than a minute early or late.
     """
 
     provider: str

@@ -35,6 +35,7 @@ from mesh.envoy.http.jwt import (
     CLAIM_ROUTES,
     jwt_authentication,
     key_clusters,
+    limit_clock_skew,
     refuse_all_requests,
     route_by_claims,
 )
@@ -173,6 +174,7 @@ def translate_snapshot(
     if authorizations or (by_route and snapshot.routes):
         everywhere = {name for item in authorizations for name in item.policy_providers}
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations), everywhere)
+        limit_clock_skew(config, {name for item in authorizations for name in item.exact_providers})
         if by_route and any(_matches_claims(table) for table in snapshot.routes):
             if release >= CLAIM_ROUTES:
                 route_by_claims(config)

@@ -150,6 +150,12 @@ class Authorization(Part, frozen=True):
         """Whether workload policies may refuse calls, or need to see them."""
         return bool(self.policies or self.policy_providers or self.default_action == "deny")
 
+    @property
+    def exact_providers(self) -> set[str]:
+        """The providers whose tokens an intention allows only where Consul does; see `JwtRequirement`."""
+        parts = (part for rule in self.rules for part in (rule, *rule.permissions))
+        return {token.provider for part in parts for token in part.jwt if token.is_exact}
+
     def has_condition(self, *attributes: str) -> bool:
         """Return whether a policy has a condition on one of some attributes."""
         rules = (rule for policy in self.policies for rule in policy.rules)

@@ -42,6 +42,8 @@ CLAIM_HEADERS = (1, 25)
 _NO_KEYS = json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "NothingUpMySleeveNobodyHasThePrivateKey0000"}]})
 _KEYS_TIMEOUT = 15.0
 """Default seconds for fetching keys."""
+_EXACT_CLOCK_SKEW = 60
+"""The seconds by which Consul's proxies let a token be early or late, whatever its provider says."""
 _ALLOW_INVALID = "allow_missing_or_failed"
 _PREFLIGHT = {
     "prefix": "/",
@@ -162,6 +164,14 @@ def route_by_claims(config: Message) -> None:
     """Make the filter have the route chosen again, once it has stored the claims."""
     for provider in config.providers.values():
         provider.clear_route_cache = True
+
+
+def limit_clock_skew(config: Message, providers: Collection[str]) -> None:
+    """Make the filter accept no token of some providers for longer than Consul does."""
+    keys = set(map(_payload_key, providers))  # The copies of a provider have other names, but its key.
+    for provider in config.providers.values():
+        if provider.payload_in_metadata in keys:
+            provider.clock_skew_seconds = min(provider.clock_skew_seconds, _EXACT_CLOCK_SKEW)
 
 
 def refuse_all_requests(config: Message) -> None:

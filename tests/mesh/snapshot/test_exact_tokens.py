@@ -4,8 +4,12 @@ import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
+
 from mesh.dialects import DIALECT, KUBERNETES, with_kubernetes_dialect
 from mesh.envoy.policies.access import access_rules
+from mesh.envoy.resource import FILTER
+from mesh.envoy.translate import translate_snapshot
 from model.feature_gates import EXACT_CLAIMS
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
@@ -64,3 +68,12 @@ async def test_after_an_upgrade_a_denial_for_a_token_leaves_other_requests_to_la
     await world.write(Kind="service-intentions", Name="web", Sources=[{"Name": "client", "Permissions": permissions}])
     (table,) = (await world.compose(await world.sidecar("web"))).routes
     assert table.authorization.rules[0].permissions[0].is_final == (is_exact or action == "allow")
+
+
+@pytest.mark.parametrize(("is_exact", "wanted", "sent"), [(True, 90, 60), (True, 20, 20), (False, 90, 90)])
+async def test_after_an_upgrade_tokens_may_still_be_more_than_a_minute_late(is_exact, wanted, sent):
+    world = await write_permission("allow", "login")
+    await world.server.call("Operator.FeatureGateSet", name=EXACT_CLAIMS, enabled=is_exact)
+    await world.write(**issuer("login")[0], ClockSkewSeconds=wanted)
+    (resource,) = translate_snapshot(await world.compose(await world.sidecar("web")))[FILTER].values()
+    assert config_pb2.JwtProvider(clock_skew_seconds=sent).SerializeToString() in resource.encoded
