@@ -150,8 +150,13 @@ class ExtAuthz(Arguments, frozen=True):
 
     @property
     def direction(self) -> str:
-        """The direction of the calls that need authorization."""
-        return self.listener_type or "inbound"
+        """The direction of the calls that need authorization. Entries from Consul may have any `listener_type`."""
+        return "outbound" if self.listener_type == "outbound" else "inbound"
+
+    @property
+    def local_cluster(self) -> str:
+        """The name of the cluster for an authorization service on the proxy's host."""
+        return "local_ext_authz_outbound" if self.direction == "outbound" else "local_ext_authz"
 
     @property
     def target(self) -> Target:

@@ -51,7 +51,9 @@ KINDS: dict[str, type[Arguments]] = {
 }
 CALL_EXTENSIONS = frozenset(name for name, kind in KINDS.items() if kind.upstream and kind is not Lambda)
 """The extensions that every proxy applies to its calls to a service, whether that is a declared upstream or not."""
-_CONSTRAINT = re.compile(r"\s*+(=|!=|>|<|>=|<=|~>)?\s*v?(\d+(?:\.\d+)*)(?:-[0-9A-Za-z.~-]+)?(?:\+[0-9A-Za-z.~-]+)?\s*")
+_CONSTRAINT = re.compile(
+    r"\s*+(=|!=|>|<|>=|<=|~>)?\s*v?(\d+(?:\.\d+)*)(?:[A-Za-z~-][0-9A-Za-z.~-]*)?(?:\+[0-9A-Za-z.~-]+)?\s*"
+)
 
 
 def decode_arguments(extension: EnvoyExtension) -> Arguments:

@@ -21,6 +21,7 @@ from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
+    EXT_AUTHZ,
     KINDS,
     LAMBDA,
     LINKERD_IDENTITY,
@@ -51,7 +52,7 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
     """Add the extensions of a proxy; `main` is its draft, or that of its Pod, and has all clusters already."""
     for extension in _list_own_extensions(draft):
         if not _is_for_other_protocol(draft, extension):
-            _add_extension(draft, extension, None, trust_domain, main)
+            _add_own_extension(draft, extension, trust_domain, main)
     for policy in reversed(draft.policies):  # The most specific comes last, to change what the others have set.
         if draft.service.kind in KEY_HOLDING_KINDS and is_marked(policy.meta) and code_of_entry(policy):
             draft.add_problem(f"the workload-policy {policy.name} has code that was written without mesh:write")
@@ -71,6 +72,34 @@ def add_extensions(draft: Draft, trust_domain: str, main: Draft) -> None:
 def _has_narrow_extensions(draft: Draft) -> bool:
     """Return whether Consul's extensions apply only where they do in Consul."""
     return draft.has_gate(NARROW_EXTENSIONS, if_unknown=False)
+
+
+def guards_as_in_consul(draft: Draft) -> bool:
+    """Return whether a proxy is a sidecar at which Consul's extensions see all calls that they would see in Consul."""
+    return draft.service.kind == CONNECT_PROXY and draft.has_gate(NARROW_EXTENSIONS, if_unknown=True)
+
+
+def _add_own_extension(draft: Draft, extension: EnvoyExtension, trust_domain: str, main: Draft) -> None:
+    """Add an extension of a proxy's registration or defaults.
+
+    Consul's sidecars ignore the versions of their extensions, and the `ListenerType` of ext-authz.
+    """
+    kind, count = KINDS.get(extension.name), len(draft.extensions)
+    if kind in _FOR_SIDECARS and (extension.envoy_version or extension.consul_version) and guards_as_in_consul(draft):
+        extension = replace(extension, envoy_version="", consul_version="")
+    _add_extension(draft, extension, None, trust_domain, main)
+    for added in draft.extensions[count:]:
+        if added.name == EXT_AUTHZ:
+            _check_inbound_calls_too(draft, added)
+
+
+def _check_inbound_calls_too(draft: Draft, added: Extension) -> None:
+    """Let the authorization service for a sidecar's own calls also decide about the calls to it."""
+    arguments = decode_ignoring_unknown(ExtAuthz, json.loads(added.arguments))
+    if arguments.direction == "outbound" and guards_as_in_consul(draft):
+        inbound = json.dumps(replace(arguments, listener_type="inbound").to_arguments(), sort_keys=True)
+        cluster = arguments.local_cluster if arguments.target.uri else added.cluster
+        draft.extensions.append(replace(added, arguments=inbound, cluster=cluster))
 
 
 def _list_own_extensions(draft: Draft) -> list[EnvoyExtension]:
@@ -170,6 +199,8 @@ def _add_extension(
         decoded = decode_arguments(extension)
     except (WeakError, ValueError) as error:
         draft.add_problem(f"extension {extension.name}: {error}")
+        if extension.required and kind in _FOR_SIDECARS and guards_as_in_consul(draft):
+            draft.extensions.append(Extension(PLUGIN, json.dumps({"Protocol": "tcp"})))  # It refuses all calls.
         return
     if extension.name in COMBINED and (problems := decoded.problems()):  # Envoy would reject the listeners.
         draft.add_problem(f"extension {extension.name}: {problems[0]}")

@@ -255,7 +255,7 @@ def extension_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
     for extension in extensions:
         if extension.name == "builtin/ext-authz":
             arguments = decode_ignoring_unknown(ExtAuthz, json.loads(extension.arguments))
-            if arguments.target.uri:
+            if arguments.target.uri and not extension.cluster:
                 yield ext_authz.authorizer_cluster(arguments)
         elif extension.name == "builtin/otel-access-logging":
             logging_arguments = decode_ignoring_unknown(AccessLogging, json.loads(extension.arguments))

@@ -26,7 +26,6 @@ from mesh.envoy.messages import Message, named_config
 from mesh.extensions.authorization import ExtAuthz, ExtAuthzConfig, HttpService, Pattern, Target
 from mesh.snapshot.parts import AppProtocol, Cluster
 
-_LOCAL_CLUSTERS = {"inbound": "local_ext_authz", "outbound": "local_ext_authz_outbound"}
 CALLER_METADATA = "consul"
 """The namespace of the dynamic metadata with the parts of a caller's identity."""
 
@@ -34,12 +33,12 @@ CALLER_METADATA = "consul"
 def authorizer_cluster(arguments: ExtAuthz) -> Cluster:
     """Return the cluster of an authorization service on the proxy's host."""
     protocol: AppProtocol = "grpc" if arguments.config.grpc_service is not None else "http"
-    return local_cluster(_LOCAL_CLUSTERS[arguments.direction], arguments.target, protocol)
+    return local_cluster(arguments.local_cluster, arguments.target, protocol)
 
 
 def add_filters(listener: Message, arguments: ExtAuthz, cluster: str) -> None:
     """Add the filters to a listener; `cluster` is that of the authorization service, if it is in the mesh."""
-    cluster = choose_cluster(arguments.target, cluster, _LOCAL_CLUSTERS[arguments.direction])
+    cluster = choose_cluster(arguments.target, cluster, arguments.local_cluster)
     config = arguments.config
     options = arguments.insert_options
     position = position_at(options.location or "Last", options.filter_name)

@@ -154,7 +154,8 @@ async def test_extensions_can_be_limited_to_envoy_versions(agent: Agent) -> None
     where = {"ResourceType": "cluster", "TrafficDirection": "inbound"}
     patch = {"ResourceFilter": where, "Op": "add", "Path": "/alt_stat_name", "Value": "patched"}
     extension = {"Name": "builtin/property-override", "EnvoyVersion": ">= 1.40", "Arguments": {"Patches": [patch]}}
-    entry = {"Kind": "service-defaults", "Name": "picky", "EnvoyExtensions": [extension]}
+    selector = {"Services": ["picky"]}
+    entry = {"Kind": "workload-policy", "Name": "picky", "Selector": selector, "EnvoyExtensions": [extension]}
     agent.json("PUT", f"/v1/config?token={ROOT}", entry)
     agent.json("PUT", f"/v1/agent/service/register?token={ROOT}", sidecar("picky"))
     for minor, patched in ((39, False), (41, True)):

@@ -4,6 +4,7 @@ import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.envoy.extensions.apply import extension_clusters, select_by_version
 from mesh.envoy.resource import CLUSTER, LISTENER
 from mesh.envoy.translate import translate_snapshot
 from mesh.snapshot.dependencies import EnabledFeatures, QueryResult
@@ -97,6 +98,50 @@ async def test_a_required_plugin_is_not_skipped_for_its_protocol():
     required = {**plugin("http"), "Required": True}
     await world.write(Kind="service-defaults", Name="web", Protocol="grpc", EnvoyExtensions=[required])
     assert (await world.compose(await world.sidecar("web"))).extensions
+
+
+def authorize(port, **arguments):
+    config = {"GrpcService": {"Target": {"URI": f":{port}"}}}
+    return {"Name": "builtin/ext-authz", "Arguments": {"Config": config, **arguments}}
+
+
+async def compose_with(gate, *extensions):
+    world = GatedWorld()
+    world.features = frozenset([gate])
+    upstreams = [{"DestinationName": "db", "LocalBindPort": 9000}]
+    return await world.compose(await world.sidecar("web", Upstreams=upstreams, EnvoyExtensions=list(extensions)))
+
+
+@pytest.mark.parametrize("versions", [{"EnvoyVersion": "< 1.20"}, {"ConsulVersion": "> 9"}])
+@pytest.mark.parametrize(("gate", "applies"), [("narrow-extensions", True), ("localized-dns", False)])
+async def test_after_an_upgrade_consuls_extensions_still_obey_their_versions(versions, gate, applies):
+    limit = {"Name": "lictor/fault", "Arguments": {"Status": 503, "Percent": 1}}
+    snapshot = await compose_with(gate, authorize(9191) | versions, limit | versions)
+    names = [item.name for item in select_by_version(snapshot.extensions, "1.40.0")]
+    assert names == (["builtin/ext-authz"] if applies else [])
+
+
+@pytest.mark.parametrize(("gate", "is_inbound_too"), [("narrow-extensions", True), ("localized-dns", False)])
+async def test_after_an_upgrade_an_outbound_authorization_service_sees_no_inbound_calls(gate, is_inbound_too):
+    snapshot = await compose_with(gate, authorize(9191), authorize(9192, ListenerType="outbound"))
+    resources = translate_snapshot(snapshot, pytest.fail)
+    encoded = {item.direction: resources[LISTENER][item.name].encoded for item in snapshot.listeners}
+    assert b"local_ext_authz_outbound" in encoded["outbound"]
+    assert (b"local_ext_authz_outbound" in encoded["inbound"]) == is_inbound_too
+    assert [item.endpoints[0].port for item in extension_clusters(snapshot.extensions)] == [9191, 9192]
+
+
+async def test_an_authorization_service_with_an_unknown_listener_type_checks_inbound_calls():
+    snapshot = await compose_with("localized-dns", authorize(9191, ListenerType="Inbound"))
+    assert b"ext_authz" in translate_snapshot(snapshot)[LISTENER][listener(snapshot, "public").name].encoded
+
+
+@pytest.mark.parametrize(("gate", "refuses"), [("narrow-extensions", True), ("localized-dns", False)])
+async def test_a_required_extension_that_cannot_be_read_refuses_calls(gate, refuses):
+    snapshot = await compose_with(gate, authorize(9191, InsertOptions="first") | {"Required": True})
+    assert "ext-authz" in snapshot.problems[0]
+    encoded = translate_snapshot(snapshot)[LISTENER][listener(snapshot, "public").name].encoded
+    assert (b"plugin" in encoded) == refuses
 
 
 @pytest.mark.parametrize("text", ["{", "[1]", "null"])

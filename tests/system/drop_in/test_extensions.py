@@ -30,7 +30,8 @@ def mesh(server):
 @pytest.fixture(scope="module")
 def ports(mesh):
     """The upstreams of `web`."""
-    ports = dict(zip(("vault", "checked", "cached"), free_ports(3), strict=True))
+    names = ("vault", "checked", "cached", "lenient", "versioned", "reversed")
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
     mesh.service("web", proxy={"Upstreams": upstreams})
     return ports
@@ -96,6 +97,37 @@ def test_a_token_needs_its_issuer_and_exact_claims(server, mesh, ports):
     until(lambda: ask(ports["vault"], authorization=sign(role="admin"))[0] == 200)
     tokens = (sign(role=["admin"]), sign(role="admin", exp=time.time() - 300), sign_other(role="admin"))
     assert [ask(ports["vault"], authorization=token)[0] for token in tokens] == [403, 403, 403]
+
+
+def test_an_expired_token_is_valid_for_at_most_another_minute(server, mesh, ports):
+    provider, sign = issuer("lenient")
+    server.put("config", {**provider, "ClockSkewSeconds": 3600})
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.write_entry("service-intentions", "lenient", JWT={"Providers": [{"Name": "lenient"}]}, Sources=sources)
+    mesh.service("lenient")
+    until(lambda: ask(ports["lenient"], authorization=sign())[0] == 200)
+    assert ask(ports["lenient"], authorization=sign(exp=time.time() - 300))[0] == 403
+
+
+def test_a_sidecar_applies_an_extension_whatever_versions_it_names(server, mesh, ports):
+    script = 'function envoy_on_request(handle) handle:respond({[":status"] = "418"}, "") end'
+    lua = {"Name": "builtin/lua", "Arguments": {"Listener": "inbound", "Script": script}}
+    versions = {"EnvoyVersion": "< 1.2.3beta", "ConsulVersion": "> 9"}
+    server.write_entry("service-defaults", "versioned", Protocol="http", EnvoyExtensions=[lua | versions])
+    mesh.service("versioned")
+    until(lambda: ask(ports["versioned"])[0] != 503)
+    assert ask(ports["versioned"])[0] == 418
+
+
+def test_an_authorization_service_checks_inbound_calls_whatever_its_listener_type(server, mesh, ports):
+    with serve(lambda request: 401) as authorizer:
+        config = {"HttpService": {"Target": {"URI": authorizer.address, "Timeout": "10s"}}}
+        arguments = {"ListenerType": "outbound", "Config": config}
+        extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": arguments}
+        server.write_entry("service-defaults", "reversed", Protocol="http", EnvoyExtensions=[extension])
+        mesh.service("reversed")
+        until(lambda: ask(ports["reversed"])[0] != 503)
+        assert ask(ports["reversed"])[0] == 401
 
 
 def test_keys_may_be_cached_for_a_number_of_seconds(server, mesh, ports):
