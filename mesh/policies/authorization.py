@@ -153,8 +153,9 @@ class Authorization(Part, frozen=True):
     @property
     def exact_providers(self) -> set[str]:
         """The providers whose tokens an intention allows only where Consul does; see `JwtRequirement`."""
-        parts = (part for rule in self.rules for part in (rule, *rule.permissions))
-        return {token.provider for part in parts for token in part.jwt if token.is_exact}
+        tokens = [token for rule in self.rules for token in rule.jwt]
+        tokens += (token for rule in self.rules for permission in rule.permissions for token in permission.jwt)
+        return {token.provider for token in tokens if token.is_exact}
 
     def has_condition(self, *attributes: str) -> bool:
         """Return whether a policy has a condition on one of some attributes."""
