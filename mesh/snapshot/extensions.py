@@ -79,6 +79,16 @@ def guards_as_in_consul(draft: Draft) -> bool:
     return draft.service.kind == CONNECT_PROXY and draft.has_gate(NARROW_EXTENSIONS, if_unknown=True)
 
 
+def requires_request_filter(draft: Draft) -> bool:
+    """Return whether no request may reach a sidecar's service unread: Consul would configure no such proxy."""
+    for extension in draft.service.proxy.envoy_extensions or ():
+        kind, arguments = KINDS.get(extension.name), Settings(extension.arguments, "", lambda _: None)
+        is_plugin = kind is Wasm and (arguments.protocol, arguments.string("listener_type")) == ("http", "inbound")
+        if extension.required and (kind is ExtAuthz or is_plugin):
+            return guards_as_in_consul(draft)
+    return False
+
+
 def _add_own_extension(draft: Draft, extension: EnvoyExtension, trust_domain: str, main: Draft) -> None:
     """Add an extension of a proxy's registration or defaults.
 

@@ -22,6 +22,7 @@ from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address
+from mesh.snapshot.extensions import requires_request_filter
 from mesh.snapshot.parts import (
     AppProtocol,
     Cluster,
@@ -184,7 +185,7 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     at_port = draft.routes[secure.routes].authorization if isinstance(secure, HttpProxy) else secure.authorization
     authorization = at_port or policies_for_port(port.authorization, port.number or OTHER_PORT)
     # Only a proxy that reads requests removes a forged `x-forwarded-client-cert`. Consul's mode by itself reads none.
-    reads_requests = isinstance(secure, HttpProxy) and bool(draft.policies)
+    reads_requests = isinstance(secure, HttpProxy) and (bool(draft.policies) or requires_request_filter(draft))
     if _checks_plain_callers(draft) or authorization.has_policies or reads_requests:
         return checking_plain_proxy(draft, secure, for_plain_callers(authorization, _checks_plain_callers(draft)))
     local = (WeightedCluster(draft.local_cluster_name(port.name)),)

@@ -8,6 +8,7 @@ from mesh.envoy.extensions.apply import extension_clusters, select_by_version
 from mesh.envoy.resource import CLUSTER, LISTENER
 from mesh.envoy.translate import translate_snapshot
 from mesh.snapshot.dependencies import EnabledFeatures, QueryResult
+from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.settings import Settings
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.queries import PreparedQueryExecuteResponse
@@ -142,6 +143,24 @@ async def test_a_required_extension_that_cannot_be_read_refuses_calls(gate, refu
     assert "ext-authz" in snapshot.problems[0]
     encoded = translate_snapshot(snapshot)[LISTENER][listener(snapshot, "public").name].encoded
     assert (b"plugin" in encoded) == refuses
+
+
+@pytest.mark.parametrize(
+    ("gate", "is_required", "is_read"),
+    [("narrow-extensions", True, True), ("narrow-extensions", False, False), ("localized-dns", True, False)],
+)
+async def test_a_required_plugin_sees_the_requests_of_plain_callers(gate, is_required, is_read):
+    world = GatedWorld()
+    world.features = frozenset([gate])
+    guard = {**plugin("http"), "Required": is_required}
+    guard["Arguments"]["ListenerType"] = "inbound"
+    await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    await world.write(
+        Kind="service-defaults", Name="web", Protocol="http", MutualTLSMode="permissive", EnvoyExtensions=[guard]
+    )
+    snapshot = await world.compose(await world.sidecar("web", Mode="transparent"))
+    (plain,) = (chain for chain in listener(snapshot, "public").chains if chain.tls is None)
+    assert isinstance(plain.proxy, HttpProxy) == is_read
 
 
 @pytest.mark.parametrize("text", ["{", "[1]", "null"])

@@ -2,6 +2,8 @@
 
 import base64
 import time
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 
@@ -128,6 +130,33 @@ def test_an_authorization_service_checks_inbound_calls_whatever_its_listener_typ
         mesh.service("reversed")
         until(lambda: ask(ports["reversed"])[0] != 503)
         assert ask(ports["reversed"])[0] == 401
+
+
+def test_plain_callers_do_not_pass_a_required_authorization_service(lictor_only, server, mesh):
+    """Consul configures no such proxy. Without a redirect, the service's port is the sidecar's at another address."""
+    server.put("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+    with serve(lambda request: 200 if request.path == "/open" else 401) as authorizer:
+        config = {"HttpService": {"Target": {"URI": authorizer.address, "Timeout": "10s"}}}
+        extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": config}}
+        server.write_entry("service-defaults", "mixed", MutualTLSMode="permissive", EnvoyExtensions=[extension])
+        service = Service("mixed")
+        mesh.callback(service.shutdown)
+        proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": free_ports(1)[0]}}
+        sidecar = {"Address": "127.0.0.9", "Port": service.server_port, "Proxy": proxy}
+        registration = {"Name": "mixed", "Port": service.server_port, "Connect": {"SidecarService": sidecar}}
+        server.put("agent/service/register", registration)
+        mesh.envoy("mixed")
+
+        def status(path):
+            try:
+                with closing(HTTPConnection("127.0.0.9", service.server_port, timeout=10)) as connection:
+                    connection.request("GET", path)
+                    return connection.getresponse().status
+            except OSError:
+                return 0
+
+        until(lambda: status("/open") == 200)
+        assert status("/closed") == 401
 
 
 def test_keys_may_be_cached_for_a_number_of_seconds(server, mesh, ports):
