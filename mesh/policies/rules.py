@@ -1,13 +1,13 @@
 """Converts intentions and the authorizations of workload policies into the parts of a snapshot."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
 
 from mesh.dialects import has_kubernetes_dialect
-from mesh.intentions import plain_intention
+from mesh.intentions import WILDCARD, plain_intention
 from mesh.policies.authorization import AttributeMatch, Authorization, Permission, Policy, PolicyMatch, Rule
 from mesh.policies.conditions import PATH, parse_key
 from mesh.policies.paths import normalized_forms
@@ -15,7 +15,7 @@ from mesh.policies.selection import EDGE_KINDS, Policies, allows_by_default, def
 from mesh.requests import JwtRequirement, RequestMatch, header_match, require_presence
 from mesh.services.labels import CONTAINER_PORTS
 from model.budget import charge
-from model.namespaces import spelled
+from model.namespaces import DEFAULT_NAMESPACE, spelled
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission
 from model.structs.workload_policy import PolicyAuthorization, PolicyCondition, PolicyRule, WorkloadPolicyConfigEntry
@@ -107,6 +107,25 @@ def with_loose_claims(rules: Iterable[Rule]) -> tuple[Rule, ...]:
         msgspec.structs.replace(loosen(rule), permissions=tuple(map(loosen_permission, rule.permissions)))
         for rule in rules
     )
+
+
+def with_early_denials(rules: Sequence[Rule]) -> tuple[Rule, ...]:
+    """Return rules in which a caller's denial for `*` comes before what its destination allows to `*`.
+
+    Where the default allows, Consul's Envoys decide so, against the precedence. Consul has no other namespaces.
+    """
+    local = [rule for rule in rules if rule.source_ns == rule.destination_ns == DEFAULT_NAMESPACE]
+    wide = [rule for rule in local if rule.source_name == WILDCARD != rule.destination_name and rule.action != "deny"]
+    peers = {rule.source_peer for rule in wide}
+    denials = [
+        rule
+        for rule in local
+        if rule.destination_name == WILDCARD != rule.source_name and rule.action == "deny" and rule.source_peer in peers
+    ]
+    if not denials:
+        return tuple(rules)
+    position, moved = rules.index(wide[0]), set(denials)
+    return *rules[:position], *denials, *(rule for rule in rules[position:] if rule not in moved)
 
 
 def jwt_requirements(requirement: IntentionJWTRequirement | None, is_exact: bool = False) -> tuple[JwtRequirement, ...]:

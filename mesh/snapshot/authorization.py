@@ -10,7 +10,7 @@ from mesh.computed_headers import Claim, Port, parse_header
 from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
-from mesh.policies.rules import derive, named_ports, with_loose_claims, with_policies
+from mesh.policies.rules import derive, named_ports, with_early_denials, with_loose_claims, with_policies
 from mesh.policies.selection import Policies, Workload, workload_of
 from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
@@ -41,6 +41,8 @@ def compose_authorization(
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
     if provider_names and not draft.has_gate(EXACT_CLAIMS, if_unknown=True):
         rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
+    if draft.registration.default_allow and draft.registration.reads_http:
+        rules, audit_rules = _deny_early(draft, rules), audit_rules and _deny_early(draft, audit_rules)
     bundles = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
     peers = [bundle for bundle in bundles if bundle.roots]
     draft.peers.update((peer.peer, peer) for peer in peers)
@@ -60,6 +62,12 @@ def compose_authorization(
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
     return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization
+
+
+def _deny_early(draft: Draft, rules: tuple[Rule, ...]) -> tuple[Rule, ...]:
+    """Return the rules in the order in which Consul's Envoys apply them where the default allows."""
+    ordered = with_early_denials(rules)
+    return ordered if ordered != rules and draft.has_gate(EXACT_CLAIMS, if_unknown=True) else rules
 
 
 def compose_policies(

@@ -10,7 +10,9 @@ from mesh.dialects import DIALECT, KUBERNETES, with_kubernetes_dialect
 from mesh.envoy.policies.access import access_rules
 from mesh.envoy.resource import FILTER
 from mesh.envoy.translate import translate_snapshot
+from mesh.policies.calls import CallFacts
 from model.feature_gates import EXACT_CLAIMS
+from model.structs.catalog import ServiceRef
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
 
@@ -77,3 +79,20 @@ async def test_after_an_upgrade_tokens_may_still_be_more_than_a_minute_late(is_e
     await world.write(**issuer("login")[0], ClockSkewSeconds=wanted)
     (resource,) = translate_snapshot(await world.compose(await world.sidecar("web")))[FILTER].values()
     assert config_pb2.JwtProvider(clock_skew_seconds=sent).SerializeToString() in resource.encoded
+
+
+@pytest.mark.parametrize(
+    ("is_exact", "default_allow", "expected"),
+    [(True, True, [False, True, True]), (False, True, [True] * 3), (True, False, [True] * 3)],
+)
+async def test_where_the_default_allows_a_callers_denial_for_all_services_holds(is_exact, default_allow, expected):
+    world = World()
+    world.default_allow = default_allow
+    await world.server.call("Operator.FeatureGateSet", name=EXACT_CLAIMS, enabled=is_exact)
+    await world.write(Kind="service-defaults", Name="web", Protocol="http")
+    for name, action, callers in (("web", "allow", ("*", "named")), ("*", "deny", ("banned", "named"))):
+        sources = [{"Name": caller, "Action": action} for caller in callers]
+        await world.write(Kind="service-intentions", Name=name, Sources=sources)
+    (table,) = (await world.compose(await world.sidecar("web"))).routes
+    callers = (CallFacts(ServiceRef(name)) for name in ("banned", "named", "other"))
+    assert [caller.decide(table.authorization).is_allowed for caller in callers] == expected

@@ -202,3 +202,15 @@ def test_a_gateway_inherits_no_script_from_the_global_defaults(lab):
         mesh.envoy("edge", "-proxy-id=edge")
         until(lambda: ask(upstream)[0] == 418)
         until(lambda: ask(public, host="shop.example") == (200, "shop"))
+
+
+def test_where_the_default_allows_a_callers_denial_for_all_services_holds(lab):
+    server = lab.start_server()
+    server.write_entry("proxy-defaults", "global", Config={"protocol": "http"})
+    server.write_entry("service-intentions", "shop", Sources=[{"Name": "*", "Action": "allow"}])
+    (port,) = free_ports(1)
+    with Mesh(server, server.folder / "mesh") as mesh:
+        mesh.service("shop", proxy={"Upstreams": [{"DestinationName": "shop", "LocalBindPort": port}]})
+        until(lambda: ask(port)[0] == 200)
+        server.write_entry("service-intentions", "*", Sources=[{"Name": "shop", "Action": "deny"}])
+        until(lambda: ask(port)[0] == 403)
