@@ -10,13 +10,15 @@ from mesh.computed_headers import Claim, parse_header
 from mesh.explain.facts import Call, Cluster, Unknown, format_pair
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, describe_match, has_token, permission_matches
-from mesh.intentions import WILDCARD, destination_side, source_side
+from mesh.intentions import WILDCARD, destination_side, find_intention, source_side
 from mesh.policies.authorization import Authorization, Permission, Rule
 from mesh.policies.calls import CallFacts
 from mesh.policies.decision import Atom, Decision, Evaluator, IsRequest, decide
 from mesh.policies.formulas import Formula, Term, all_of
+from mesh.policies.rules import rules_of, with_early_denials
 from mesh.requests import JwtRequirement
 from mesh.snapshot.draft import request_normalization
+from model.feature_gates import EXACT_CLAIMS
 from model.kinds import EntryKind
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
@@ -81,7 +83,9 @@ def report_intentions(
             _report_narrow_denial(call, service, intentions, findings)
         return
     (rule,) = access.authorization.rules
-    words = f"The intention {' → '.join(format_pair(source_side(rule), destination_side(rule)))}"
+    words = _name_intention(rule)
+    if access.authorization.default_allow and rule.action != "deny":
+        _report_early_denial(call, rule, intentions, findings)
     if not allowed and not access.is_http and (rule.permissions or rule.action == "allow"):
         text = f"{words} depends on requests, but the port of {service} carries TCP, so it denies all connections"
         findings.fault("permissions-need-http", text)
@@ -95,6 +99,21 @@ def report_intentions(
             _report_request(access, rule, words, allowed, knows_default, findings)
         else:
             findings.note("allowed", f"{words} allows the call")
+
+
+def _name_intention(rule: Rule) -> str:
+    return f"The intention {' → '.join(format_pair(source_side(rule), destination_side(rule)))}"
+
+
+def _report_early_denial(call: Call, rule: Rule, intentions: Sequence[Intention], findings: Findings) -> None:
+    """Report a denial that Envoys put before the `rule`, although that has precedence."""
+    first = find_intention(with_early_denials(rules_of(intentions)), call.source, peer=call.source_peer)
+    if first is not None and first.action == "deny":
+        text = (
+            f"{_name_intention(first)} has a lower precedence, but Envoys deny the call by it "
+            f"while the feature gate {EXACT_CLAIMS} is enabled"
+        )
+        findings.add(Level.HIDDEN, "denial-comes-first", text, **call.placeholders())
 
 
 def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[Intention], findings: Findings) -> None:

@@ -940,3 +940,15 @@ def test_a_peer_calls_only_what_is_exported_to_it() -> None:
     world.write(Kind="exported-services", Name="default", Services=[{"Name": "db", "Consumers": [{"Peer": "east"}]}])
     for peer, expected in (("east", set()), ("west", {"not-exported"})):
         assert problems(explain(Call(ServiceRef("client"), ServiceRef("db"), source_peer=peer), world, NOW)) == expected
+
+
+@pytest.mark.parametrize(("default", "works"), [(True, "unknown"), (False, "yes")])
+def test_a_denial_that_envoys_put_first_is_named(default, works) -> None:
+    world = World()
+    world.default = default
+    world.write(Kind="service-intentions", Name="db", Sources=[{"Name": "*", "Action": "allow"}])
+    world.write(Kind="service-intentions", Name="*", Sources=[{"Name": "client", "Action": "deny"}])
+    explanation = world.explain()
+    assert explanation.works == works
+    if default:
+        assert said(explanation, "denial-comes-first").advice.endswith("lictor intention create client db")
