@@ -107,7 +107,8 @@ def effective_rules(policy: ACLPolicy, rules: Rules, has_namespaces: bool) -> Ru
 
 def in_every_namespace(rules: Rules, level: Level) -> Rules:
     """Return rules that also apply in all other namespaces, with a `level` for the namespaces' own definitions."""
-    return rules._replace(blocks={_EVERY_NAMESPACE: Rules(rules.named, {**rules.cluster, "namespace": level}, {})})
+    everywhere = rules._replace(cluster={**rules.cluster, "namespace": level}, blocks={})
+    return rules._replace(blocks={_EVERY_NAMESPACE: everywhere})
 
 
 def _confine(rules: Rules) -> Rules:
@@ -117,4 +118,4 @@ def _confine(rules: Rules) -> Rules:
     named["node"] = Grants(
         *({name: min(level, Level.READ) for name, level in part.items()} for part in rules.named["node"])
     )
-    return Rules(named, {name: level for name, level in rules.cluster.items() if name == "acl"}, {})
+    return Rules(named, {name: level for name, level in rules.cluster.items() if name == "acl"}, {}, rules.yielding)

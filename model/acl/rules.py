@@ -79,22 +79,32 @@ class Block(NamedTuple):
 DEFAULT_BLOCK = Block(DEFAULT_NAMESPACE, False)
 
 
+class RuleKey(NamedTuple):
+    """What a rule for named resources is about."""
+
+    resource: str
+    is_prefix: bool
+    name: str
+
+
 class Rules(NamedTuple):
     """The rules of one policy, or of several merged.
 
     `named` has the kinds of `NAMED_RESOURCES` and "intention", whose grants are in the blocks of services; `cluster`
     those of `CLUSTER_RESOURCES` that are granted or denied. `blocks` has the rules for namespaces; in these, the
-    block's own `policy` is in `cluster` as "namespace".
+    block's own `policy` is in `cluster` as "namespace". `yielding` has the grants in `named` whose level is written
+    with capitals: as in Consul, any other rule for the same name replaces them.
     """
 
     named: dict[str, Grants]
     cluster: dict[str, Level]
     blocks: "dict[Block, Rules]"
+    yielding: set[RuleKey]
 
 
 def empty_rules() -> Rules:
     """Return empty rules."""
-    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {}, {})
+    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {}, {}, set())
 
 
 def parse_rules(text: str, with_namespaces: bool = False) -> Rules:
@@ -165,12 +175,16 @@ def _parse_resources(
                 with _collect_errors(problems):
                     _parse_named_rule(ineffective if label is None else rules, kind, suffix, label or "", body)
     for name, level in ineffective.cluster.items():
-        if level is Level.DENY or (default_allow and name != "acl"):  # The default policy never allows "acl".
+        if _restricts(level, default_allow and name != "acl"):  # The default policy never allows "acl".
             _add_grant(rules.cluster, name, level)
-    for resource, grants in ineffective.named.items():
-        for source, target in zip(grants, rules.named[resource], strict=True):
-            if "" in source and (default_allow or source[""] is Level.DENY):
-                _add_grant(target, "", source[""])
+    for key, level in _named_grants(ineffective):
+        if _restricts(level, default_allow):
+            _add_named_grant(rules, key, level, yields=level is not Level.DENY)
+
+
+def _restricts(level: Level, default_allow: bool) -> bool:
+    """Return whether a level gives no more than the default policy does, and forbids something."""
+    return level is Level.DENY or (default_allow and level < Level.WRITE)
 
 
 def _parse_partitions(rules: Rules, by_name: dict[str, list[Any]], problems: list[RulesError]) -> None:
@@ -271,7 +285,7 @@ def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, bod
     level = _LEVELS.get(policy.lower())
     if level is None or (level is Level.LIST and kind != "key"):
         raise RulesError(f"Invalid {where} policy: {_format_rule(kind, label, policy, intentions)}")
-    _add_grant(getattr(rules.named[kind], "prefix" if suffix else "exact"), label, level)
+    _add_named_grant(rules, RuleKey(kind, bool(suffix), label), level, _yields(policy))
     if kind != "service":
         return
     # Permission to read a service includes its intentions; permission to write them must be explicit.
@@ -279,7 +293,12 @@ def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, bod
     granted = _LEVELS.get(intentions.lower()) if intentions else implied
     if granted is None or granted is Level.LIST:
         raise RulesError(f"Invalid {where} intentions policy: {_format_rule(kind, label, policy, intentions)}")
-    _add_grant(getattr(rules.named["intention"], "prefix" if suffix else "exact"), label, granted)
+    _add_named_grant(rules, RuleKey("intention", bool(suffix), label), granted, _yields(intentions or policy))
+
+
+def _yields(level: str) -> bool:
+    """Return whether a level, as it is written, yields to another rule for its name. A denial never does."""
+    return not level.islower() and level.lower() != "deny"
 
 
 def _labelled_blocks(value: Any, where: str, problems: list[RulesError]) -> Iterator[tuple[str | None, dict[str, Any]]]:
@@ -328,6 +347,27 @@ def _add_grant(grants: dict[str, Level], name: str, level: Level) -> None:
         grants[name] = level
 
 
+def _add_named_grant(rules: Rules, key: RuleKey, level: Level, yields: bool) -> None:
+    """Add a grant for named resources. Of two that yield, the lower level counts."""
+    both = rules.named[key.resource]
+    grants = both.prefix if key.is_prefix else both.exact
+    if not yields:
+        if key in rules.yielding:
+            rules.yielding.remove(key)
+            del grants[key.name]
+        _add_grant(grants, key.name, level)
+    elif key.name not in grants or key in rules.yielding:
+        rules.yielding.add(key)
+        grants[key.name] = min(level, grants.get(key.name, level))
+
+
+def _named_grants(rules: Rules) -> Iterator[tuple[RuleKey, Level]]:
+    for resource, grants in rules.named.items():
+        for is_prefix, levels in ((False, grants.exact), (True, grants.prefix)):
+            for name, level in levels.items():
+                yield RuleKey(resource, is_prefix, name), level
+
+
 def merge_rules(rule_sets: Iterable[Rules]) -> Rules:
     """Merge the rules of several policies."""
     merged = empty_rules()
@@ -339,10 +379,14 @@ def merge_rules(rule_sets: Iterable[Rules]) -> Rules:
 def _add_rules(merged: Rules, rules: Rules) -> None:
     for name, level in rules.cluster.items():
         _add_grant(merged.cluster, name, level)
-    for kind, grants in rules.named.items():
-        for name, level in grants.exact.items():
-            _add_grant(merged.named[kind].exact, name, level)
-        for name, level in grants.prefix.items():
-            _add_grant(merged.named[kind].prefix, name, level)
+    if rules.yielding or merged.yielding:
+        for key, level in _named_grants(rules):
+            _add_named_grant(merged, key, level, key in rules.yielding)
+    else:  # The usual case, several times as fast.
+        for kind, grants in rules.named.items():
+            for name, level in grants.exact.items():
+                _add_grant(merged.named[kind].exact, name, level)
+            for name, level in grants.prefix.items():
+                _add_grant(merged.named[kind].prefix, name, level)
     for block, inner in rules.blocks.items():
         _add_rules(merged.blocks.setdefault(block, empty_rules()), inner)

@@ -36,7 +36,7 @@ IN_JSON = {
     "key_prefix": [{"b/": {"policy": "list"}}, {"": {"policy": "deny"}}],
     "service": {"web": {"policy": "write", "intentions": "read"}},
     "service_prefix": {"": [{"policy": "read"}]},
-    "node_prefix": {"": {"policy": "write"}},
+    "node_prefix": {"": {"policy": "WRITE"}},
 }
 ENTERPRISE = "EnterpriseRule:acl.EnterpriseRule{}"
 

@@ -61,6 +61,39 @@ def test_a_level_with_capitals_does_not_include_intentions(server):
     assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
 
 
+def allows(server, policies, resource, access):
+    """Return whether a token with some policies has access to the resource named `a`."""
+    links = [{"ID": server.put("acl/policy", {"Name": str(uuid.uuid4()), "Rules": rules})["ID"]} for rules in policies]
+    token = server.put("acl/token", {"Policies": links})["SecretID"]
+    question = {"Resource": resource, "Segment": "a", "Access": access}
+    return server.call("POST", "internal/acl/authorize", [question], token)[0]["Allow"]
+
+
+@pytest.mark.parametrize(
+    ("bodies", "resource", "access", "is_allowed"),
+    [
+        (['policy = "WRITE"', 'policy = "read"'], "service", "write", False),
+        (['policy = "read"', 'policy = "Write"'], "service", "write", False),
+        (['policy = "READ"', 'policy = "write"'], "service", "write", True),
+        (['policy = "READ"', 'policy = "write"'], "intention", "read", True),
+        (['policy = "WRITE"', 'policy = "Write"'], "service", "write", True),
+        (['policy = "read" intentions = "WRITE"', 'policy = "read" intentions = "read"'], "intention", "write", False),
+    ],
+)
+def test_a_level_with_capitals_yields_to_another_rule_for_its_name(server, bodies, resource, access, is_allowed):
+    rules = [f'service "a" {{ {body} }}' for body in bodies]
+    assert allows(server, ["\n".join(rules)], resource, access) is is_allowed
+    assert allows(server, rules, resource, access) is is_allowed
+
+
+def test_rules_without_effect_lift_no_restriction_where_the_default_allows(lab):
+    server = lab.start_server(acl=acl_settings(default_policy="allow"))
+    assert not allows(server, ['operator = "WRITE"', 'operator = "read"'], "operator", "write")
+    assert not allows(server, ['mesh = "WRITE" operator = "read"'], "mesh", "write")
+    assert not allows(server, ['key_prefix { policy = "write" }', 'key_prefix "" { policy = "read" }'], "key", "write")
+    assert not allows(server, ['key_prefix { policy = "list" }', 'key_prefix "" { policy = "read" }'], "key", "list")
+
+
 def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
     policy = server.put("acl/policy", {"Name": "gone"})["ID"]
     token = server.put("acl/token", {"Policies": [{"ID": policy}]})
