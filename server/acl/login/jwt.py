@@ -4,6 +4,7 @@ Nothing here uses the network or a clock: keys and the time (seconds since the U
 asymmetric signatures count, whatever the token's header says, so that no public key can serve as a shared secret.
 """
 
+import json
 import re
 import warnings
 from collections.abc import Iterable
@@ -152,7 +153,15 @@ def verify_by_keys(settings: JwtSettings, text: str, now: float) -> dict[str, An
     payload = _verify_signature(token, settings.keys, settings.algorithms)
     if payload is None:
         raise LoginRefused("no known key successfully validated the token signature")
-    return _check_claims(settings, _parse_claims(payload), now)
+    claims = _parse_claims(payload)
+    json.loads(payload.decode("utf-8", "replace"), object_pairs_hook=_refuse_repeated, parse_int=str)
+    return _check_claims(settings, claims, now)
+
+
+def _refuse_repeated(members: list[tuple[str, Any]]) -> None:
+    """Raise LoginRefused if an object has a name twice. Consul does so only with configured keys."""
+    if len(dict(members)) < len(members):
+        raise LoginRefused("failed to unmarshal claims: a claim is repeated")
 
 
 def parse_remote(text: str) -> Token:
@@ -211,7 +220,7 @@ def _format_names(names: Iterable[str]) -> str:
 
 def _parse_claims(payload: bytes) -> dict[str, Any]:
     try:
-        claims = parse_json(payload)
+        claims = parse_json(payload, allow_trailing=False)
     except JsonError as error:
         raise LoginRefused(f"failed to unmarshal claims: {error}") from None
     if not isinstance(claims, dict):

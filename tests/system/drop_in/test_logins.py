@@ -17,11 +17,15 @@ def server(shared_lab):
 
 def log_in(server, claims, bind_name="web", **config):
     """Return the service that a new auth method binds a JWT to, or the status of its refusal."""
+    return log_in_with_payload(server, json.dumps(usual(aud=None) | claims), bind_name, **config)
+
+
+def log_in_with_payload(server, payload, bind_name, **config):
     name = str(uuid.uuid4())
     config |= {"JWTValidationPubKeys": [pem(rsa_key())], "ClaimMappings": {"app": "app", "team": "team"}}
     server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": config})
     server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": bind_name})
-    credential = jwt.api_jws.encode(json.dumps(usual(aud=None) | claims).encode(), rsa_key(), "RS256")
+    credential = jwt.api_jws.encode(payload.encode(), rsa_key(), "RS256")
     response = server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": credential}, "")
     if response.status != 200:
         return response.status
@@ -35,6 +39,20 @@ def test_an_empty_string_is_an_audience_that_a_jwt_must_have(server, audiences, 
 
 def test_an_audience_of_null_is_refused(server):
     assert log_in(server, {"aud": None}) == 500
+
+
+@pytest.mark.parametrize(
+    ("ending", "expected"),
+    [
+        ('"app": "web", "other": {"app": "db"}}\n', "web"),
+        ('"app": "web", "app": "db"}', 500),
+        ('"app": "web", "other": [{"a": 1, "\\u0061": 1}]}', 500),
+        ('"app": "web"} {}', 500),
+    ],
+)
+def test_ambiguous_claims_are_refused(server, ending, expected):
+    beginning = json.dumps(usual(aud=None)).removesuffix("}")
+    assert log_in_with_payload(server, f"{beginning}, {ending}", "${value.app}") == expected
 
 
 def test_a_leeway_may_have_a_leading_zero(server):
