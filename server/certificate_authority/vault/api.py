@@ -39,6 +39,11 @@ class VaultResponse(NamedTuple):
         """True for a successful response."""
         return 200 <= self.status < 300
 
+    @property
+    def is_temporary_failure(self) -> bool:
+        """True if Vault is sealed, busy or broken, which says nothing about the request."""
+        return self.status >= 500 or self.status in RETRYABLE
+
     def has_error(self, text: str) -> bool:
         """Return whether any error contains a string."""
         return any(text in error for error in self.errors)

@@ -22,7 +22,6 @@ from model.go.durations import SECOND
 from server.certificate_authority.provider import LeafRequest
 from server.certificate_authority.settings import Settings
 from server.certificate_authority.vault.api import (
-    RETRYABLE,
     Plan,
     VaultError,
     VaultRequest,
@@ -162,7 +161,7 @@ class Pki:
         """Return the certificate that currently issues leaves; None without one."""
         request = self.leaf_engine.request("GET", "cert/ca")
         response = yield request
-        if response.status >= 500 or response.status in RETRYABLE:
+        if response.is_temporary_failure:
             raise to_error(request, response)
         return (
             _certificate(response, "certificate") if response.is_ok and response.text("certificate").strip() else None

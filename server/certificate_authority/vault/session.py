@@ -94,26 +94,28 @@ class VaultSession:
         )
         if response.is_ok:
             self._lease = old.after_renewal(response.auth, time.monotonic())
-        elif response.status >= 500:
+        elif response.is_temporary_failure:
             raise to_error(request, response)
         elif self._settings.auth_method.type:
             self._lease = await self._log_in()
         else:
-            remaining = max(0, round(old.granted + old.ttl - time.monotonic()))
+            now = time.monotonic()
+            remaining = max(0, round(old.granted + old.ttl - now))
             log.warning(
                 "the CA's Vault token expires soon and cannot be renewed: seconds=%d error=%s",
                 remaining,
                 to_error(request, response),
             )
-            self._lease = Lease(old.token, old.granted)  # Nothing more can be done about it.
+            self._lease = old._replace(granted=now, ttl=remaining)  # An operator may correct its policy in time.
 
     async def _log_in(self) -> Lease:
         """Log in, or look up the lifetime of the configured token."""
         settings = self._settings
         if not settings.auth_method.type:
-            response = await self._request(
-                VaultRequest("GET", "auth/token/lookup-self", None, settings.namespace), settings.token
-            )
+            lookup = VaultRequest("GET", "auth/token/lookup-self", None, settings.namespace)
+            response = await self._request(lookup, settings.token)
+            if response.is_temporary_failure:  # Without its lifetime, the token would never be renewed.
+                raise to_error(lookup, response)
             # The policy may forbid the lookup; an invalid token fails when it is used.
             return lease.from_lookup(settings.token, response.data if response.is_ok else {}, time.monotonic())
         contents = {
