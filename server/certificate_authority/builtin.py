@@ -40,7 +40,7 @@ class BuiltinProvider:
     def __init__(self, config: CAConfiguration, state: Callable[[], ConnectCa], apply: ApplyCommand) -> None:
         self._trust_domain = naming.trust_domain_of(config.cluster_id)
         self._settings = parse_config(config.config)
-        self.key_location = (self.name, self._settings.key_type, self._settings.key_bits)
+        self.key_location = (self.name, provider_id(self._settings))
         self._state = state
         self._apply = apply
         self._parsed_key: tuple[str, PrivateKey] | None = None

@@ -45,7 +45,7 @@ class Provider(Protocol):
 
     @property
     def key_location(self) -> tuple[object, ...]:
-        """The location and type of the key that issues leaves.
+        """The location of the key that issues leaves, and the settings that describe it.
 
         When it changes, a secondary datacenter needs another intermediate certificate.
         """

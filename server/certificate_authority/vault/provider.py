@@ -46,6 +46,8 @@ class VaultProvider:
 
     async def ensure_root(self, active: CARoot | None) -> IssuingRoot:
         """Return the root of Vault's engine, and an intermediate certificate: the current one, if still usable."""
+        if self._pki.root_engine == self._pki.leaf_engine:  # A secondary datacenter uses only the latter.
+            raise RpcError("RootPKIPath and IntermediatePKIPath must be different mounts")
         chain = await self._session.run(self._pki.ensure_root(secrets.token_hex(4)[:7]))
         current = await self._session.run(self._pki.current_issuer())
         if (
@@ -113,6 +115,9 @@ class VaultProvider:
             return await sign(request.public_bytes(Encoding.PEM).decode())
 
         chain = [*intermediates, certificates.load_certificate(root.root_cert)]
+        current = await self._session.run(self._pki.current_issuer())
+        if current is not None and any(certificates.is_issued_by(certificate, current) for certificate in chain):
+            raise RpcError("IntermediatePKIPath is the engine of the mesh's root, which would lose its key")
         return certificates.to_pem(await self._new_issuer(chain, sign_in_primary))
 
     async def sign_leaf(self, leaf: LeafRequest) -> tuple[IssuedCertificate, str]:

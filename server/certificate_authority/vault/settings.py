@@ -77,8 +77,6 @@ def read_settings(config: dict[str, Any] | None) -> VaultSettings:
     for name, path in paths.items():
         if not _PATH.fullmatch(path) or {".", ".."} & set(path.split("/")):
             raise RpcError(f"{name} is not the path of a mount: {path!r}")
-    if paths["RootPKIPath"] == paths["IntermediatePKIPath"] and _same_namespace(settings):
-        raise RpcError("RootPKIPath and IntermediatePKIPath must be different mounts")
     for name, value in (("Address", settings.address), ("Token", settings.token), ("Namespace", settings.namespace)):
         if not value.isprintable() or not value.isascii():
             raise RpcError(f"{name} has characters that cannot be sent")
@@ -104,9 +102,3 @@ def with_environment(settings: VaultSettings, env: Mapping[str, str]) -> VaultSe
             values = {name: env.get(variable, "") for name, variable in variables.items()}
             settings = msgspec.structs.replace(settings, **values)
     return settings
-
-
-def _same_namespace(settings: VaultSettings) -> bool:
-    return (settings.root_pki_namespace or settings.namespace) == (
-        settings.intermediate_pki_namespace or settings.namespace
-    )

@@ -121,3 +121,14 @@ def test_a_former_primary_datacenter_keeps_its_root_for_a_while(lab):
 def test_a_secondary_datacenter_has_a_configuration_before_it_reaches_the_primary(lab):
     server = lab.start_server(datacenter="dc2", primary_datacenter="dc1")
     assert server.until(lambda: server.get(CONFIGURATION))["Provider"] == "consul"
+
+
+def test_another_private_key_replaces_the_intermediate_certificate_of_a_secondary_datacenter(lab):
+    wan = [lab.start_server().address("serf_wan")]
+    secondary = lab.start_server(datacenter="dc2", primary_datacenter="dc1", retry_join_wan=wan)
+    secondary.until(lambda: find_root(secondary))
+    signers, key = [], new_key()
+    for settings in ({}, {"PrivateKey": key}, {"PrivateKey": key, "LeafCertTTL": "10h"}):
+        secondary.until(lambda settings=settings: configure(secondary, **settings).status == 200)
+        signers.append(issue(secondary)[1])
+    assert signers[0] != signers[1] == signers[2]

@@ -138,3 +138,23 @@ def test_a_secondary_datacenter_refuses_a_wrong_token(shared_lab, server, vault)
     use(secondary, vault, root, intermediate)
     assert configure(secondary, vault, root, intermediate, "wrong").status == 500
     assert issue(secondary)
+
+
+def start_secondary(lab, primary, datacenter, **settings):
+    wan = [primary.address("serf_wan")]
+    secondary = lab.start_server(datacenter=datacenter, primary_datacenter="dc1", retry_join_wan=wan, **settings)
+    secondary.until(lambda: find_root(secondary))
+    return secondary
+
+
+def test_a_secondary_datacenter_ignores_the_path_of_the_root(lab, server, vault):
+    settings = {"address": vault.address, "ca_file": str(vault.ca_file), "token": ROOT_TOKEN}
+    settings |= dict.fromkeys(("root_pki_path", "intermediate_pki_path"), new_path())
+    assert issue(start_secondary(lab, server, "dc3", connect={"ca_provider": "vault", "ca_config": settings}))
+
+
+def test_the_engine_of_the_root_issues_no_leaves(lictor_only, lab, server, vault):
+    root = mount_root(vault)
+    use(server, vault, root, new_path())
+    assert "must be different mounts" in configure(server, vault, root, root).text
+    assert "would lose its key" in configure(start_secondary(lab, server, "dc4"), vault, root, root).text

@@ -42,7 +42,6 @@ def test_settings_are_read_in_any_spelling() -> None:
         (without(AuthMethod={"Type": "jwt"}), "not both"),
         (without("RootPKIPath"), "must provide a valid path to a root PKI backend"),
         (without("IntermediatePKIPath"), "must provide a valid path for the intermediate PKI backend"),
-        (without(IntermediatePKIPath="connect-root"), "must be different mounts"),
         (without(RootPKIPath="a/../sys"), "RootPKIPath is not the path of a mount"),
         (without(RootPKIPath="a?b"), "RootPKIPath is not the path of a mount"),
         (without("Address"), "Address is invalid: it is required"),
