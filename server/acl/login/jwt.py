@@ -19,7 +19,7 @@ from jwt.exceptions import PyJWTError
 from jwt.utils import base64url_decode
 from jwt.warnings import InsecureKeyLengthWarning
 
-from model.go.json import JsonError, parse_json
+from model.go.json import JsonError, match_fields, parse_json
 from server.acl.login.errors import LoginRefused
 from server.acl.login.jwt_settings import JwtSettings, PublicKey, is_usable
 
@@ -39,6 +39,7 @@ _LAST_TIME = 253402300799
 """The end of the year 9999, which no date can exceed."""
 _VERIFIER = PyJWS()
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9_-]")
+_DIGITS = re.compile(r"[0-9]{1,18}")
 _MALFORMED = "square/go-jose: compact JWS format must have three parts"
 _FAILED = "square/go-jose/jwt: validation"
 # Key length is up to the operator who configured the keys.
@@ -74,7 +75,7 @@ def parse_key_set(raw: bytes) -> tuple[Key, ...]:
         raise ValueError(f"the key set has more than {MAX_KEYS} keys")
     keys = []
     for row in rows:
-        key = _parse_key(row) if isinstance(row, dict) and row.get("use", "sig") == "sig" else None
+        key = _parse_key(row) if isinstance(row, dict) and row.get("use") in ("sig", "", None) else None
         if key is not None:
             keys.append(Key(_string(row.get("kid")), _string(row.get("alg")), key))
     return tuple(keys)
@@ -85,7 +86,7 @@ def _string(value: object) -> str:
 
 
 def _parse_key(row: dict[str, Any]) -> PublicKey | None:
-    members = {name: value for name, value in row.items() if name in _PUBLIC_MEMBERS}
+    members = {name: value for name, value in row.items() if name in _PUBLIC_MEMBERS and value is not None}
     kinds = {"RSA": RSAAlgorithm.from_jwk, "EC": ECAlgorithm.from_jwk, "OKP": OKPAlgorithm.from_jwk}
     load = kinds.get(_string(row.get("kty")))
     if load is None or not all(isinstance(value, str) for value in members.values()):
@@ -184,7 +185,11 @@ def candidates(token: Token, keys: Iterable[Key]) -> list[PublicKey]:
 def verify_by_key_set(settings: JwtSettings, token: Token, keys: Iterable[Key], now: float) -> dict[str, Any] | None:
     """Return the claims of a token that a key of `JWKSURL` has signed; None if no key did. Raises LoginRefused."""
     payload = _verify_signature(token, candidates(token, keys), settings.algorithms)
-    return None if payload is None else _check_claims(settings, _parse_claims(payload), now)
+    if payload is None:
+        return None
+    claims = _check_claims(settings, _parse_claims(payload), now)
+    _check_claims(settings, match_fields(claims, "iss", "aud", "iat", "nbf", "exp"), now)  # Consul ignores their case.
+    return claims
 
 
 def verify_discovered(
@@ -205,13 +210,28 @@ def verify_discovered(
     issued_by = claims.get("iss")
     if issued_by != issuer or (settings.issuer and issued_by != settings.issuer):
         raise LoginRefused(f'{prefix}id token issued by a different provider, expected "{settings.issuer or issuer}"')
-    expiry, not_before = _time_claim(claims, "exp"), _time_claim(claims, "nbf")
+    _check_claim_sources(claims)
+    times = {name: _unquote_number(claims.get(name)) for name in ("exp", "nbf", "iat")}
+    expiry, not_before, _ = (_time_claim(times, name) for name in times)
     if expiry <= now:
         raise LoginRefused(f"{prefix}token is expired")
     if not_before and now + _DISCOVERY_LEEWAY < not_before:
         raise LoginRefused(f"{prefix}current time is before the nbf (not before) time")
-    _check_audience(settings, _audiences(claims), strict=False)
+    _check_audience(settings, [] if claims.get("aud") is None else _audiences(claims), strict=False)
     return claims
+
+
+def _check_claim_sources(claims: dict[str, Any]) -> None:
+    """Raise LoginRefused if an ID token refers to claims elsewhere, and does not say where."""
+    names, sources = claims.get("_claim_names"), claims.get("_claim_sources")
+    for source in names.values() if isinstance(names, dict) else ():
+        if not isinstance(sources, dict) or _string(source) not in sources:
+            raise LoginRefused("error verifying token: oidc: source does not exist")
+
+
+def _unquote_number(value: Any) -> Any:
+    """Return a string of digits as a number, as some issuers of ID tokens write times; other values unchanged."""
+    return int(value) if isinstance(value, str) and _DIGITS.fullmatch(value) else value
 
 
 def _format_names(names: Iterable[str]) -> str:

@@ -1,12 +1,15 @@
 """What auth methods, binding rules and unusual policies admit."""
 
 import json
+import threading
 import uuid
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 
 import jwt
 import pytest
 
-from tests.server.acl.login.tokens import pem, rsa_key, usual
+from tests.server.acl.login.tokens import key_set, pem, rsa_key, usual
 from tests.system.drop_in.lab import acl_settings
 
 
@@ -22,7 +25,9 @@ def log_in(server, claims, bind_name="web", **config):
 
 def log_in_with_payload(server, payload, bind_name, **config):
     name = str(uuid.uuid4())
-    config |= {"JWTValidationPubKeys": [pem(rsa_key())], "ClaimMappings": {"app": "app", "team": "team"}}
+    if not config.keys() & {"JWKSURL", "OIDCDiscoveryURL"}:
+        config["JWTValidationPubKeys"] = [pem(rsa_key())]
+    config["ClaimMappings"] = {"app": "app", "team": "team"}
     server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": config})
     server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": bind_name})
     credential = jwt.api_jws.encode(payload.encode(), rsa_key(), "RS256")
@@ -53,6 +58,48 @@ def test_an_audience_of_null_is_refused(server):
 def test_ambiguous_claims_are_refused(server, ending, expected):
     beginning = json.dumps(usual(aud=None)).removesuffix("}")
     assert log_in_with_payload(server, f"{beginning}, {ending}", "${value.app}") == expected
+
+
+@pytest.fixture
+def issuer(tmp_path):
+    """The URL of an issuer whose keys are in the file `keys`."""
+    with HTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as web:
+        url = f"http://127.0.0.1:{web.server_port}"
+        (tmp_path / ".well-known").mkdir()
+        (tmp_path / ".well-known/openid-configuration").write_text(
+            json.dumps({"issuer": url, "jwks_uri": f"{url}/keys"})
+        )
+        (tmp_path / "keys").write_bytes(key_set(a=rsa_key()))
+        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
+        yield url
+        web.shutdown()
+
+
+@pytest.mark.parametrize("members", [{"use": ""}, {"use": None, "crv": None, "x": None}], ids=str)
+def test_a_published_key_may_have_empty_members(server, issuer, tmp_path, members):
+    (key,) = json.loads((tmp_path / "keys").read_text())["keys"]
+    (tmp_path / "keys").write_text(json.dumps({"keys": [key | members]}))
+    assert log_in(server, {}, JWKSURL=f"{issuer}/keys") == "web"
+
+
+@pytest.mark.parametrize("claims", [{"Exp": 1}, {"AUD": "another"}], ids=str)
+def test_claims_with_capitals_restrict_a_jwt_of_a_key_set(server, issuer, claims):
+    assert log_in(server, claims, JWKSURL=f"{issuer}/keys") == 500
+
+
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [
+        ({"exp": "9000000000", "nbf": "1", "aud": None}, "web"),
+        ({"exp": "1"}, 500),
+        ({"iat": "today"}, 500),
+        ({"_claim_names": {"groups": "graph"}}, 500),
+        ({"_claim_names": {"groups": "graph"}, "_claim_sources": {"graph": {}}}, "web"),
+    ],
+    ids=str,
+)
+def test_the_claims_of_a_discovered_issuer(server, issuer, claims, expected):
+    assert log_in(server, {"iss": issuer} | claims, OIDCDiscoveryURL=issuer) == expected
 
 
 def test_a_leeway_may_have_a_leading_zero(server):
