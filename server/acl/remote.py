@@ -225,7 +225,7 @@ class RemoteTokens:
         now = self._clock() - self._settings.token_ttl
         if policy in _CACHING_POLICIES and cached is not None:
             return cached._replace(at=now, is_extended=True)
-        accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "unknown"
+        accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "primary-dc-down"
         known = cached.authorizer if cached is not None else None
         home, account = (known.home, known.account) if known is not None else ("", "")
         authorizer = TokenAuthorizer(accessor, empty_rules(), policy == "allow", home, account=account)

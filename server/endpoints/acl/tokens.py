@@ -413,22 +413,22 @@ _BOOTSTRAP_TOKEN = "Bootstrap Token (Global Management)"
 
 
 def _read_reset_index(context: Context) -> int:
-    """Read the reset file; returns 0 when there is none, or no number in it."""
+    """Read the reset file; returns 0 when there is none, or its first word is no number."""
     path = context.acl.settings.reset_file
     if path is None:
         return 0
     try:
         with open(path, "rb") as file:
-            text = file.read(64).decode("ascii", "replace").strip()
+            words = file.read(64).split()
     except FileNotFoundError:
         return 0
     except OSError as error:
         log.error("failed to read bootstrap reset file: %s", error.strerror)
         return 0
-    if not (text.isascii() and text.isdigit()):
+    if not words or not words[0].isdigit():
         log.error("failed to parse the bootstrap reset index in %s", path.name)
         return 0
-    return int(text)
+    return int(words[0])
 
 
 @write("ACL.ReplicationStatus")

@@ -1,5 +1,7 @@
 """The API for tokens and their links, also in a datacenter that does not replicate them."""
 
+import re
+import signal
 import uuid
 
 import pytest
@@ -68,6 +70,19 @@ def test_the_anonymous_token_can_be_cloned(primary):
 def test_a_second_bootstrap_is_refused_whatever_its_secret(primary, secret):
     response = primary.send("PUT", "acl/bootstrap", {"BootstrapSecret": secret}, token="")
     assert response.status == 403 and "no longer allowed" in response.text
+
+
+def test_the_reset_index_may_have_been_appended_twice(primary):
+    index = re.search(r"reset index: (\d+)", primary.send("PUT", "acl/bootstrap", token="").text)[1]
+    (primary.folder / "data/acl-bootstrap-reset").write_text(f"{index}\n" * 2)
+    assert primary.put("acl/bootstrap", token="")["SecretID"]
+
+
+def test_a_refusal_says_that_no_server_could_resolve_the_token(lab):
+    server = lab.start_server(acl=acl_settings())
+    client = lab.start_client(server, acl=acl_settings(down_policy="deny"))
+    server.stop(signal.SIGKILL)
+    assert "AccessorID 'primary-dc-down'" in client.send("GET", "agent/self", token=str(uuid.uuid4())).text
 
 
 @pytest.mark.parametrize(("is_local", "status"), [(False, 404), (True, 403)])
