@@ -1,12 +1,15 @@
 """What auth methods, binding rules and unusual policies admit."""
 
 import json
+import threading
 import uuid
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 
 import jwt
 import pytest
 
-from tests.server.acl.login.tokens import pem, rsa_key, usual
+from tests.server.acl.login.tokens import key_set, pem, rsa_key, usual
 from tests.system.drop_in.lab import acl_settings
 
 
@@ -17,11 +20,17 @@ def server(shared_lab):
 
 def log_in(server, claims, bind_name="web", **config):
     """Return the service that a new auth method binds a JWT to, or the status of its refusal."""
+    return log_in_with_payload(server, json.dumps(usual(aud=None) | claims), bind_name, **config)
+
+
+def log_in_with_payload(server, payload, bind_name, **config):
     name = str(uuid.uuid4())
-    config |= {"JWTValidationPubKeys": [pem(rsa_key())], "ClaimMappings": {"app": "app", "team": "team"}}
+    if not config.keys() & {"JWKSURL", "OIDCDiscoveryURL"}:
+        config["JWTValidationPubKeys"] = [pem(rsa_key())]
+    config["ClaimMappings"] = {"app": "app", "team": "team"}
     server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": config})
     server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": bind_name})
-    credential = jwt.api_jws.encode(json.dumps(usual(aud=None) | claims).encode(), rsa_key(), "RS256")
+    credential = jwt.api_jws.encode(payload.encode(), rsa_key(), "RS256")
     response = server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": credential}, "")
     if response.status != 200:
         return response.status
@@ -35,6 +44,62 @@ def test_an_empty_string_is_an_audience_that_a_jwt_must_have(server, audiences, 
 
 def test_an_audience_of_null_is_refused(server):
     assert log_in(server, {"aud": None}) == 500
+
+
+@pytest.mark.parametrize(
+    ("ending", "expected"),
+    [
+        ('"app": "web", "other": {"app": "db"}}\n', "web"),
+        ('"app": "web", "app": "db"}', 500),
+        ('"app": "web", "other": [{"a": 1, "\\u0061": 1}]}', 500),
+        ('"app": "web"} {}', 500),
+    ],
+)
+def test_ambiguous_claims_are_refused(server, ending, expected):
+    beginning = json.dumps(usual(aud=None)).removesuffix("}")
+    assert log_in_with_payload(server, f"{beginning}, {ending}", "${value.app}") == expected
+
+
+@pytest.fixture
+def issuer(tmp_path):
+    """The URL of an issuer whose keys are in the file `keys`."""
+    with HTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as web:
+        url = f"http://127.0.0.1:{web.server_port}"
+        (tmp_path / ".well-known").mkdir()
+        (tmp_path / ".well-known/openid-configuration").write_text(
+            json.dumps({"issuer": url, "jwks_uri": f"{url}/keys"})
+        )
+        (tmp_path / "keys").write_bytes(key_set(a=rsa_key()))
+        threading.Thread(target=web.serve_forever, args=(0.01,), daemon=True).start()
+        yield url
+        web.shutdown()
+
+
+@pytest.mark.parametrize("members", [{"use": ""}, {"use": None, "crv": None, "x": None}], ids=str)
+def test_a_published_key_may_have_empty_members(server, issuer, tmp_path, members):
+    (key,) = json.loads((tmp_path / "keys").read_text())["keys"]
+    (tmp_path / "keys").write_text(json.dumps({"keys": [key | members]}))
+    assert log_in(server, {}, JWKSURL=f"{issuer}/keys") == "web"
+
+
+@pytest.mark.parametrize("claims", [{"Exp": 1}, {"AUD": "another"}], ids=str)
+def test_claims_with_capitals_restrict_a_jwt_of_a_key_set(server, issuer, claims):
+    assert log_in(server, claims, JWKSURL=f"{issuer}/keys") == 500
+
+
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [
+        ({"exp": "9000000000", "nbf": "1", "aud": None}, "web"),
+        ({"exp": "1"}, 500),
+        ({"iat": "today"}, 500),
+        ({"_claim_names": {"groups": "graph"}}, 500),
+        ({"_claim_names": {"groups": "graph"}, "_claim_sources": {"graph": {}}}, "web"),
+    ],
+    ids=str,
+)
+def test_the_claims_of_a_discovered_issuer(server, issuer, claims, expected):
+    assert log_in(server, {"iss": issuer} | claims, OIDCDiscoveryURL=issuer) == expected
 
 
 def test_a_leeway_may_have_a_leading_zero(server):
@@ -59,6 +124,39 @@ def test_a_level_with_capitals_does_not_include_intentions(server):
     questions = [{"Resource": resource, "Segment": "a", "Access": "read"} for resource in ("service", "intention")]
     token = server.create_token('service "a" { policy = "WRITE" }')
     assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
+
+
+def allows(server, policies, resource, access):
+    """Return whether a token with some policies has access to the resource named `a`."""
+    links = [{"ID": server.put("acl/policy", {"Name": str(uuid.uuid4()), "Rules": rules})["ID"]} for rules in policies]
+    token = server.put("acl/token", {"Policies": links})["SecretID"]
+    question = {"Resource": resource, "Segment": "a", "Access": access}
+    return server.call("POST", "internal/acl/authorize", [question], token)[0]["Allow"]
+
+
+@pytest.mark.parametrize(
+    ("bodies", "resource", "access", "is_allowed"),
+    [
+        (['policy = "WRITE"', 'policy = "read"'], "service", "write", False),
+        (['policy = "read"', 'policy = "Write"'], "service", "write", False),
+        (['policy = "READ"', 'policy = "write"'], "service", "write", True),
+        (['policy = "READ"', 'policy = "write"'], "intention", "read", True),
+        (['policy = "WRITE"', 'policy = "Write"'], "service", "write", True),
+        (['policy = "read" intentions = "WRITE"', 'policy = "read" intentions = "read"'], "intention", "write", False),
+    ],
+)
+def test_a_level_with_capitals_yields_to_another_rule_for_its_name(server, bodies, resource, access, is_allowed):
+    rules = [f'service "a" {{ {body} }}' for body in bodies]
+    assert allows(server, ["\n".join(rules)], resource, access) is is_allowed
+    assert allows(server, rules, resource, access) is is_allowed
+
+
+def test_rules_without_effect_lift_no_restriction_where_the_default_allows(lab):
+    server = lab.start_server(acl=acl_settings(default_policy="allow"))
+    assert not allows(server, ['operator = "WRITE"', 'operator = "read"'], "operator", "write")
+    assert not allows(server, ['mesh = "WRITE" operator = "read"'], "mesh", "write")
+    assert not allows(server, ['key_prefix { policy = "write" }', 'key_prefix "" { policy = "read" }'], "key", "write")
+    assert not allows(server, ['key_prefix { policy = "list" }', 'key_prefix "" { policy = "read" }'], "key", "list")
 
 
 def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
