@@ -197,11 +197,17 @@ def summarize_segments(names: Iterable[str]) -> str:
 
 
 def check_admission(
-    own_name: str, own_id: str, datacenter: str, member: Member, own_address: str = "", segment: str = ""
+    own_name: str,
+    own_id: str,
+    datacenter: str,
+    member: Member,
+    own_address: str = "",
+    own_port: int = 0,
+    segment: str = "",
 ) -> str:
     """Return why a member must be kept out of the pool of a datacenter's segment; "" to admit it.
 
-    A member with this agent's ID and address is this agent under its previous name, which will soon fail.
+    A member with this agent's ID, address and port is this agent under its previous name, which will soon fail.
     """
     tags = member.tags
     role = tags.get("role")
@@ -212,6 +218,6 @@ def check_admission(
     if tags.get("segment", "") != segment:
         return f"Member '{member.name}' part of wrong segment '{tags.get('segment', '')}' (expected '{segment}')"
     same_id = tags.get("id", "").lower() == own_id.lower() and bool(own_id)
-    if same_id and member.name.lower() != own_name.lower() and member.address != own_address:
+    if same_id and member.name.lower() != own_name.lower() and (member.address, member.port) != (own_address, own_port):
         return f"Member '{member.name}' has conflicting node ID '{tags['id']}' with this agent's ID"
     return ""

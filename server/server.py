@@ -371,10 +371,10 @@ class Server(GossipPools):
         config = self.config
         is_new = segment and not self.fsm.store.catalog.has_node(member.name) and parse_server(member) is None
         if is_new and (older := find_older_servers(self, LogFormat.RELEASE_0_8)):  # Their leader would remove it.
-            return (
-                f"Member '{member.name}' is in a segment, which needs newer servers: upgrade {', '.join(older)} first"
-            )
-        return check_admission(self.node_name, config.node_id, self.datacenter, member, config.advertise, segment)
+            advice = f"upgrade {', '.join(older)} first"
+            return f"Member '{member.name}' is in a segment, which needs newer servers: {advice}"
+        port = next((item.port for item in config.segments if item.name == segment), config.gossip_port)
+        return check_admission(self.node_name, config.node_id, self.datacenter, member, config.advertise, port, segment)
 
     async def _rejoin(self) -> None:
         await asyncio.gather(*(pool.rejoin() for pool in self.lan_pools.values()))

@@ -143,7 +143,13 @@ class Client(SubscribingCaller):
     def _admit(self, member: Member) -> str:
         config = self.config
         return check_admission(
-            self.node_name, config.node_id, self.datacenter, member, config.advertise, config.segment
+            self.node_name,
+            config.node_id,
+            self.datacenter,
+            member,
+            config.advertise,
+            config.gossip_port,
+            config.segment,
         )
 
     async def start(self) -> None:

@@ -361,11 +361,11 @@ def test_an_agent_that_moved_need_not_wait_for_its_name(other_id: str, taken: bo
 
 
 def test_an_agents_former_name_does_not_block_its_admission() -> None:
-    for address, refused in (("10.0.0.1", False), ("10.0.0.2", True)):
-        before = Member("old-name", address, 8301, client_tags("id", "dc1", "1.16.4"), Status.ALIVE)
-        assert bool(check_admission("new-name", "id", "dc1", before, "10.0.0.1")) is refused
+    for address, port, refused in (("10.0.0.1", 8301, False), ("10.0.0.2", 8301, True), ("10.0.0.1", 9301, True)):
+        before = Member("old-name", address, port, client_tags("id", "dc1", "1.16.4"), Status.ALIVE)
+        assert bool(check_admission("new-name", "id", "dc1", before, "10.0.0.1", 8301)) is refused
 
 
 def test_an_agents_own_name_in_another_case_does_not_block_its_admission() -> None:
     before = Member("Name", "10.0.0.2", 8301, client_tags("id", "dc1", "1.16.4"), Status.ALIVE)
-    assert not check_admission("name", "id", "dc1", before, "10.0.0.1")
+    assert not check_admission("name", "id", "dc1", before, "10.0.0.1", 8301)
