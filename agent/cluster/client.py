@@ -264,13 +264,14 @@ class Client(SubscribingCaller):
             except (RpcError, ConnectionError) as error:
                 if address is not None and not isinstance(error, RpcError):
                     self.router.mark_failed(address)
-                    if not self.config.has_gossip and isinstance(args, Query) and args.min_query_index:
-                        deadline = loop.time() + hold  # It has been blocking. Its retry has no index.
                 elif address is not None and isinstance(error, (TooManyReads, NoLeader)):
                     self.router.mark_failed(address)  # Each server has its own limit, and may be cut off alone.
+                retry = reset_index(args, error)
+                if retry is not args:
+                    deadline = loop.time() + hold  # It may have blocked for minutes. Its retry has no index.
                 if loop.time() >= deadline or not is_retryable(error, is_read):
                     raise _to_rpc_error(error) from None
-                args = reset_index(args, error)
+                args = retry
             await pause_before_retry(hold / 16 * random.random(), deadline - loop.time())
 
     def _find_log_format(self, address: str) -> int | None:

@@ -344,6 +344,10 @@ async def _run_on_leader(
             except ConnectionError as error:
                 if method not in READS:
                     raise RpcError(f"{FORWARDED}{error}") from None
+                if isinstance(args, Query) and args.min_query_index:
+                    # It may have blocked for minutes. The next leader is awaited from now on, and answers at once.
+                    args = msgspec.structs.replace(args, min_query_index=0)
+                    deadline = time.monotonic() + context.limits.hold_timeout
         if (time_left := deadline - time.monotonic()) <= 0:
             raise refusal or NoLeader()
         await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from model.errors import NoLeader, NoPathToDatacenter, RpcError
@@ -27,6 +29,19 @@ async def test_servers_that_each_think_the_other_leads_do_not_forward_in_a_loop(
         await one.call(method)
     assert one.forwarded, "it did ask"
     assert not other.forwarded
+
+
+async def test_a_read_that_has_blocked_for_long_reaches_the_next_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = follower()
+
+    async def lose_the_leader(*_: object) -> None:
+        await asyncio.sleep(2 * server.limits.hold_timeout)
+        monkeypatch.undo()
+        server.forward_to = FakeServer()
+        raise ConnectionResetError("EOF")
+
+    monkeypatch.setattr(server, "forward", lose_the_leader)
+    assert (await server.call("Session.List", min_query_index=1)).known_leader
 
 
 async def test_a_datacenter_routed_to_itself_fails_after_two_hops() -> None:
