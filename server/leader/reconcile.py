@@ -123,6 +123,7 @@ def missing_registration(store: Store, member: Member, datacenter: str) -> Regis
         node=member.name,
         id=member.tags.get("id", ""),
         address=member.address,
+        tagged_addresses=node.tagged_addresses if node is not None else None,
         service=service,
         check=new_check,
         # A node that is missing now may register itself, with its metadata, before this is applied: do not undo that.

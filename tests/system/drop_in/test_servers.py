@@ -1,11 +1,14 @@
 """How servers form a cluster, which datacenters they list, and which calls their rate limits spare."""
 
 import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import dnslib
 import pytest
 
 from tests.support.process import free_ports
+from tests.system.drop_in.lab import acl_settings
 
 LEFT, FAILED = 3, 4
 
@@ -124,3 +127,34 @@ def test_dns_reports_a_failed_datacenter_as_a_failure(lab):
     for datacenter, code in (("dc2", dnslib.RCODE.SERVFAIL), ("dc9", dnslib.RCODE.NXDOMAIN)):
         query = dnslib.DNSRecord.question(f"consul.service.{datacenter}.consul")
         assert dnslib.DNSRecord.parse(query.send("127.0.0.1", server.ports["dns"], timeout=60)).header.rcode == code
+
+
+def test_an_agent_with_the_id_of_another_on_its_host_cannot_join(lab):
+    server = lab.start_server()
+    node_id = lab.start_client(server).get("agent/self")["Config"]["NodeID"]
+    twin = lab.launch(node_id=node_id)
+    twin.until(lambda: twin.get("agent/self"))
+    response = twin.send("PUT", f"agent/join/{server.address('serf_lan')}")
+    assert response.status == 500 and "conflicting node ID" in response.text
+
+
+def test_the_leader_keeps_the_tagged_addresses_of_a_node_that_it_corrects(lab):
+    server = lab.start_server(acl=acl_settings())
+    lab.launch_client(server, node_name="tokenless", acl={"enabled": True, "default_policy": "deny"})
+    node = server.until(lambda: server.get("catalog/node/tokenless"))["Node"]
+    moved = {"Node": "tokenless", "ID": node["ID"], "Address": "127.0.0.7", "TaggedAddresses": {"wan": "127.0.0.6"}}
+    server.put("catalog/register", moved)
+    server.restart()
+    server.until(lambda: server.get("catalog/node/tokenless")["Node"]["Address"] == "127.0.0.1", seconds=90)
+    assert server.get("catalog/node/tokenless")["Node"]["TaggedAddresses"] == {"wan": "127.0.0.6"}
+
+
+def test_a_long_blocking_query_outlives_a_restart_of_its_server(lictor_only, lab):
+    server = lab.start_server()
+    client = lab.start_client(server, performance={"rpc_hold_timeout": "15s"})
+    index = client.send("GET", "session/list").headers["X-Consul-Index"]
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(client.send, "GET", f"session/list?index={index}&wait=25s")
+        time.sleep(16)
+        server.restart()
+        assert response.result().status == 200
