@@ -78,7 +78,8 @@ class FederationStateReplication:
         catalog = context.fsm.store.catalog
         rows, _ = catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
         gateways = catalog.with_checks(rows)
-        current = context.fsm.store.federation_states.rows.get(context.datacenter)
+        states, _ = context.fsm.store.federation_states.list_all(watch)  # The primary may lose ours in a restore.
+        current = next((row for row in states if row.datacenter == context.datacenter), None)
         if current is None and not gateways:
             return False
         if current is not None and (current.mesh_gateways or []) == gateways:

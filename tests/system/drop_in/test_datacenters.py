@@ -217,3 +217,18 @@ def test_a_member_that_is_only_remembered_can_be_removed(lictor_only, lab):
     near.put("agent/force-leave/far.dc2?wan=1")
     near.stop(signal.SIGKILL)
     assert "far.dc2" not in snapshot.read_text()
+
+
+def test_a_restored_primary_learns_the_gateways_of_a_secondary_again(lictor_only, lab):
+    def list_datacenters_with_gateways(server):
+        return list(server.get("internal/federation-states/mesh-gateways"))
+
+    primary = lab.start_server(primary_datacenter="dc1")
+    _, snapshot = primary.request("GET", "/v1/snapshot")
+    wan = [primary.address("serf_wan")]
+    secondary = lab.start_server(datacenter="dc2", primary_datacenter="dc1", retry_join_wan=wan)
+    secondary.put("agent/service/register", {"Name": "edge", "Kind": "mesh-gateway", "Port": 8443})
+    secondary.until(lambda: list_datacenters_with_gateways(secondary) == ["dc2"])
+    time.sleep(2)  # The secondary's leader looks once more after a report.
+    primary.put("snapshot", snapshot)
+    primary.until(lambda: list_datacenters_with_gateways(primary) == ["dc2"])
