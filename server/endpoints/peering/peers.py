@@ -147,7 +147,9 @@ def list_peerings(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     """Return all peers."""
     require_peering(context)
     authorizer(context, args).require("peering", "read")
-    rows, index = context.fsm.store.peerings.list_all(watch)
+    peerings = context.fsm.store.peerings
+    rows, index = peerings.list_all(watch)
+    index = max(index, peerings.all_bundles()[1])  # The rows show the roots of their bundles.
     return IndexedPeerings(peerings=[with_stream_status(context, row, watch) for row in rows], index=index)
 
 
@@ -158,9 +160,11 @@ def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> I
     authorizer(context, args).require("peering", "read")
     peerings = context.fsm.store.peerings
     row = peerings.find_by_name(args.name.lower(), watch)
-    return IndexedPeerings(
-        peerings=[with_stream_status(context, row, watch)] if row is not None else None, index=peerings.list_all()[1]
-    )
+    if row is None:
+        return IndexedPeerings(index=peerings.list_all()[1])
+    bundle = peerings.bundles.get(row.name)
+    index = max(row.modify_index, bundle.modify_index if bundle is not None else 0)
+    return IndexedPeerings(peerings=[with_stream_status(context, row, watch)], index=index)
 
 
 @read("Peering.TrustBundles")
