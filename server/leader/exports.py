@@ -22,7 +22,7 @@ from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
-from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, ServiceKind
+from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, WARNING, ServiceKind
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import (
@@ -221,8 +221,8 @@ def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> lis
 
 
 def _worst_status(checks: Iterable[HealthCheck]) -> str:
-    """Return the worst status."""
-    statuses = {check.status for check in checks}
+    """Return the worst status. Any other, such as `unknown`, is neither passing nor critical, and so a warning."""
+    statuses = {check.status if check.status in CHECK_STATUSES else WARNING for check in checks}
     return next((status for status in reversed(CHECK_STATUSES) if status in statuses), PASSING)
 
 
