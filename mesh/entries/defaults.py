@@ -309,11 +309,8 @@ def normalize_exported_services(
             raise RpcError(f"{service_field}: must have at least one consumer")
         for position, consumer in enumerate(service.consumers):
             consumer_field = f"{service_field}.Consumers[{position}]"
-            consumer_kinds = sum(map(bool, (consumer.partition, consumer.peer, consumer.sameness_group)))
-            if consumer_kinds > 1:
+            if sum(map(bool, (consumer.partition, consumer.peer, consumer.sameness_group))) > 1:
                 raise RpcError(f"{consumer_field}: must define at most one of Peer, Partition, or SamenessGroup")
-            if not consumer_kinds:
-                raise RpcError(f"{consumer_field}: must define at least one of Peer, Partition, or SamenessGroup")
             if "*" in (consumer.partition, consumer.peer):
                 raise RpcError(f"{consumer_field}: exporting to all peers or partitions (wildcard) is not supported")
             if has_namespaces and (problem := partition_problem(consumer.partition)):
