@@ -168,14 +168,20 @@ class Connection:
             self._calls.clear()
         return events
 
+    def send_metadata(self, call: int, metadata: list[tuple[str, str]]) -> None:
+        """Begin the response with some metadata. Nothing happens once it has begun."""
+        state = self._calls.get(call)
+        if state is not None and state.status is None and not state.has_response:
+            state.has_response = True
+            self._out.append(frames.encode_headers(call, _RESPONSE_HEADERS + metadata, last=False))
+
     def send(self, call: int, *parts: bytes) -> None:
         """Send the message that consists of some parts. Nothing happens once the call is over."""
         state = self._calls.get(call)
         if state is None or state.status is not None:
             return
         if not state.has_response:
-            state.has_response = True
-            self._out.append(frames.encode_headers(call, _RESPONSE_HEADERS, last=False))
+            self.send_metadata(call, [])
         size, is_first = sum(map(len, parts)), state.queue is None
         prefix, size = b"\0" + size.to_bytes(4, "big"), _PREFIX + size
         if is_first and size <= min(self._initial_window + state.credit, self._room, self._largest):

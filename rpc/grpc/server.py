@@ -57,6 +57,10 @@ class Call:
         """The client's address without its port."""
         return self.client.rpartition(":")[0]
 
+    def send_metadata(self, metadata: Mapping[str, str]) -> None:
+        """Send metadata with short names and values, together with the first message."""
+        self._connection.http.send_metadata(self._number, list(metadata.items()))
+
     def send(self, *parts: bytes) -> None:
         """Send the message that consists of some parts. They are queued until the client has room, and copied then."""
         self._connection.http.send(self._number, *parts)

@@ -1,26 +1,38 @@
-"""The peering gRPC calls that Consul's client agents make: for their proxies, and for `consul peering list`.
+"""The peering gRPC calls that Consul's client agents make: for their proxies, and for `/v1/peering`.
 
-Each call is the ordinary read with the query options in the call's metadata, so it can block for a change like any
-other.
+Each is an ordinary call. A read has its query options in the call's metadata, and returns its index there, so it can
+block for a change like any other.
 """
 
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
+import msgspec
+
 from model.codec.protobuf import Message
-from model.errors import AccessDenied, PeeringDisabled, RpcError
+from model.errors import AccessDenied, PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.go.durations import parse_duration
 from model.kinds import ServiceKind
+from model.structs.base import Meta
 from model.structs.messages.peering_messages import BUNDLE, PEERING
-from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
+from model.structs.peering import (
+    IndexedPeerings,
+    IndexedTrustBundles,
+    PeeringDeleteRequest,
+    PeeringEstablishRequest,
+    PeeringQuery,
+    PeeringTokenRequest,
+    PeeringTokenResponse,
+    StreamStatus,
+)
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import unary
+from rpc.grpc.unary import EMPTY, Empty, call_error, unary
 from server.query.context import Context
 
 SERVICE = "/hashicorp.consul.internal.peering.PeeringService/"
 
-R = TypeVar("R")
+R = TypeVar("R", bound=Meta)
 
 
 class _Subject(NamedTuple):
@@ -35,7 +47,12 @@ _SUBJECT = Message(_Subject, name=1, kind=4)
 _SERVICE = _SUBJECT.extend(namespace=2)  # In the calls about a peer, that number is the partition.
 # A reply with a single bundle or peering has the same bytes as a list of one.
 _BUNDLES = Message(IndexedTrustBundles, index=1, bundles=(2, BUNDLE))
-_PEERINGS = Message(IndexedPeerings, peerings=(1, PEERING), index=2)
+_STREAM = Message(StreamStatus, imported_services=1, exported_services=2, last_heartbeat=3, last_receive=4, last_send=5)
+_PEERINGS = Message(IndexedPeerings, peerings=(1, PEERING.extend(deleted_at=4, stream_status=(13, _STREAM))), index=2)
+_GENERATE = Message(PeeringTokenRequest, peer_name=1, partition=2, meta=5, server_external_addresses=6)
+_TOKEN = Message(PeeringTokenResponse, peering_token=1)
+_ESTABLISH = Message(PeeringEstablishRequest, peer_name=1, peering_token=2, partition=3, meta=4)
+_DELETE = Message(PeeringDeleteRequest, name=1)
 
 
 async def _list_bundles(context: Context, service: _Subject, options: dict[str, Any]) -> IndexedTrustBundles:
@@ -74,21 +91,37 @@ def peering_calls(context: Context) -> dict[str, Method]:
     def method(reply: Message[R], read: Callable[[Context, _Subject, dict[str, Any]], Awaitable[R]]) -> Method:
         async def answer(subject: _Subject, call: Call) -> R:
             try:
-                return await read(context, subject, _query_options(call))
+                result = await read(context, subject, _query_options(call))
             except RpcError as error:
                 if isinstance(error, PeeringDisabled):  # Client agents treat this code as an empty result.
                     raise CallError(Code.FAILED_PRECONDITION, error.text) from None
                 raise CallError(
                     Code.UNKNOWN if isinstance(error, AccessDenied) else Code.UNAVAILABLE, error.text
                 ) from None
+            call.send_metadata({"index": str(result.index), "knownleader": str(result.known_leader).lower()})
+            return result
 
         return unary(_SERVICE if read is _list_bundles else _SUBJECT, reply, answer)
+
+    def write(name: str, request: Message[Any], reply: Message[Any] = EMPTY) -> Method:
+        async def answer(args: Any, call: Call) -> Any:
+            try:
+                return await context.call(name, msgspec.structs.replace(args, token=call.token)) or Empty()
+            except WrongPeeringSecret as error:
+                raise call_error(error, Code.PERMISSION_DENIED) from None
+            except SecretExchangeFailed as error:
+                raise call_error(error, Code.UNAVAILABLE) from None
+
+        return unary(request, reply, answer)
 
     return {
         f"{SERVICE}TrustBundleListByService": method(_BUNDLES, _list_bundles),
         f"{SERVICE}TrustBundleRead": method(_BUNDLES, _read_bundle),
         f"{SERVICE}PeeringList": method(_PEERINGS, _list_peerings),
         f"{SERVICE}PeeringRead": method(_PEERINGS.select("peerings"), _read_peering),
+        f"{SERVICE}GenerateToken": write("Peering.GenerateToken", _GENERATE, _TOKEN),
+        f"{SERVICE}Establish": write("Peering.Establish", _ESTABLISH),
+        f"{SERVICE}PeeringDelete": write("Peering.Delete", _DELETE),
     }
 
 

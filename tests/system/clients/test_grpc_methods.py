@@ -53,6 +53,10 @@ ELSEWHERE = {
     "/lictor.mesh.PodProxies/DeltaAggregatedResources": "system/kubernetes/test_pod_proxies.py",
     # A real Consul, if the variable CONSUL names one.
     f"{_INTERNAL}operator.OperatorService/TransferLeader": "system/drop_in/test_leader.py",
+    **{
+        f"{_INTERNAL}peering.PeeringService/{name}": "system/drop_in/test_peering.py"
+        for name in ("GenerateToken", "Establish", "PeeringDelete")
+    },
     f"{_INTERNAL}peerstream.PeerStreamService/ExchangeSecret": "system/migration/test_peering_with_consul.py",
     f"{_INTERNAL}peerstream.PeerStreamService/StreamResources": "system/migration/test_peering_with_consul.py",
     # gRPC's own client, with messages that the test builds: these definitions are private to Consul.

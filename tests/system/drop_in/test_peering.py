@@ -1,5 +1,6 @@
 """Which instances a peer's calls to exported TCP services reach."""
 
+import os
 import signal
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from tests.support.mesh import Mesh, Service, ask
 from tests.support.process import free_ports
 from tests.support.waiting import until
-from tests.system.drop_in.lab import establish_peering
+from tests.system.drop_in.lab import Lab, acl_settings, establish_peering
 
 SUBSETS = {role: {"Filter": f"Service.Meta.role == {role}"} for role in ("primary", "replica")}
 EXPORTED = ("db", "old", "reader", "small", "consul")
@@ -128,3 +129,59 @@ def test_a_disconnected_peering_keeps_its_last_status(lab):
 def test_the_default_partition_may_have_any_case(importer):
     assert importer.call("POST", "peering/token", {"PeerName": "cased", "Partition": "Default"})["PeeringToken"]
     importer.call("DELETE", "peering/cased")
+
+
+def test_a_consumer_may_be_empty(lab):
+    server = lab.start_server()
+    server.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{}]}])
+    assert server.get("config/exported-services/default")["Services"][0]["Consumers"] == [{}]
+
+
+def test_the_index_of_a_peering_follows_its_roots_and_no_other_peering(lab):
+    def read_index(path):
+        return int(acceptor.send("GET", path).headers["X-Consul-Index"])
+
+    acceptor, dialer = lab.start_server(datacenter="east"), lab.start_server(datacenter="west")
+    establish_peering(dialer, acceptor)
+    acceptor.until(lambda: acceptor.get("peering/west").get("PeerCAPems"))
+    index = read_index("peering/west")
+    acceptor.call("POST", "peering/token", {"PeerName": "north"})
+    assert read_index("peering/west") == index
+    list_index = read_index("peerings")
+    dialer.put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKeyBits": 384}})
+    acceptor.until(lambda: len(acceptor.get("peering/west")["PeerCAPems"]) == 2)
+    assert read_index("peering/west") > index
+    assert read_index("peerings") > list_index
+
+
+def test_an_instance_of_unknown_health_is_not_passing(exporter, importer):
+    check = {"Name": "probe", "ServiceID": "small", "Status": "unknown"}
+    node = {"Node": "unsure", "Address": "127.0.0.9", "Service": {"Service": "small"}, "Check": check}
+    exporter.put("catalog/register", node)
+    until(lambda: importer.get("health/service/small?peer=far")[0]["Checks"])
+    assert importer.get("health/service/small?peer=far&passing") == []
+
+
+def test_a_client_agent_manages_peerings(lab, tmp_path):
+    """Consul's client agents call GenerateToken, Establish and PeeringDelete by gRPC."""
+    server, peer = lab.start_server(acl=acl_settings()), lab.start_server(datacenter="far")
+    peer.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "dc1"}]}])
+    with Lab(os.environ.get("CONSUL") or lab.program, tmp_path / "client") as clients:
+        client = clients.start_client(server, node_name="client", acl=acl_settings())
+        assert client.send("POST", "peering/token", {"PeerName": "north"}, token="").status == 403
+        assert client.send("POST", "peering/token", {"PeerName": "North"}).status == 500
+        assert client.call("POST", "peering/token", {"PeerName": "north", "Meta": {"team": "a"}})["PeeringToken"]
+        response = client.send("GET", "peering/north")
+        assert response.headers["X-Consul-Index"] == server.send("GET", "peering/north").headers["X-Consul-Index"]
+        assert response.headers["X-Consul-KnownLeader"] == "true"
+        assert client.get("peering/north")["Meta"] == {"team": "a"}
+        assert client.send("DELETE", "peering/north", token="").status == 403
+        client.call("DELETE", "peering/north")
+        client.until(lambda: client.get("peerings") == [])
+
+        request = {"PeerName": "far", **peer.call("POST", "peering/token", {"PeerName": "dc1"})}
+        assert client.send("POST", "peering/establish", request, token="").status == 403
+        client.call("POST", "peering/establish", request)
+        client.until(lambda: client.get("peering/far")["StreamStatus"]["ImportedServices"] == ["web"])
+        assert client.get("peering/far")["StreamStatus"]["LastReceive"]
+        assert client.send("POST", "peering/establish", request).status == 403

@@ -230,6 +230,7 @@ def grpc_requests(namespace: str, csr: str, token: str, node: str) -> dict[str, 
         f"{_PUBLIC}internal.peerstream.PeerStreamService/StreamResources": b"",
         SUBSCRIBE: field(1, 1) + field(3, token) + field(10, field(1, "web") + field(2, namespace)),
         **{f"{PEERING}{name}": field(1, "web") for name in ("PeeringList", "PeeringRead", "TrustBundleRead")},
+        **{f"{PEERING}{name}": b"" for name in ("GenerateToken", "Establish", "PeeringDelete")},
         f"{PEERING}TrustBundleListByService": field(1, "web") + field(2, namespace),
     }
 
