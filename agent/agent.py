@@ -79,6 +79,7 @@ from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
 from rpc.addresses import has_ipv6
 from rpc.grpc.server import Method, coroutine
+from rpc.pool import DEFAULT_QUERY_TIME
 from rpc.security import Security, TlsRules
 from server.acl.remote import RemoteTokens
 
@@ -430,6 +431,8 @@ class Agent:
         self.delegate.set_limits(
             max(0, limits.rpc_max_conns_per_client), limits.rpc_client_timeout or math.inf, max_request_size
         )
+        # The servers' setting decides, and may be the usual one although this agent's is shorter.
+        self.delegate.pool.default_query_time = max(config.default_query_time, DEFAULT_QUERY_TIME)
         self.http.apply(limits, https)
         self.grpc.tls = grpc_context(config, self.tls_manager.credentials)
         self.grpc.min_version = config.tls.grpc.min_version

@@ -66,6 +66,8 @@ class Pool:
         self.dialer = dialer or Dialer()
         self.call_timeout = CALL_TIMEOUT
         """Seconds that a call may take, in addition to the time for which it may block."""
+        self.default_query_time = DEFAULT_QUERY_TIME
+        """Seconds for which a query without a time of its own may block."""
         self.older_servers: frozenset[str] = frozenset()
         """`ip:port` of the servers that lack namespaces, and would take any for `default`."""
         self._connections: dict[_Route, list[_Connection]] = {}
@@ -103,7 +105,7 @@ class Pool:
             return reply if finish is None else finish(reply)
         stream, values = connection.idle.pop() if connection.idle else (connection.session.open(), ValueReader())
         reusable = False
-        blocking_seconds = _blocking_seconds(args)
+        blocking_seconds = _blocking_seconds(args, self.default_query_time)
         liveness_timer = asyncio.get_running_loop().call_later(
             blocking_seconds + LIVENESS_DELAY, connection.session.check_liveness
         )
@@ -212,10 +214,10 @@ async def _close_all(connections: Iterable[_Connection]) -> None:
     await asyncio.gather(*(connection.session.close() for connection in connections), return_exceptions=True)
 
 
-def _blocking_seconds(args: Wire) -> float:
+def _blocking_seconds(args: Wire, default: float) -> float:
     """Return the seconds for which a call may block."""
     if isinstance(args, Query) and args.min_query_index:
-        wait = args.max_query_time / SECOND if args.max_query_time else DEFAULT_QUERY_TIME
+        wait = args.max_query_time / SECOND if args.max_query_time else default
         return wait * (1 + 1 / 16)
     return 0.0
 

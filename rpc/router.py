@@ -3,10 +3,10 @@
 The list is in random order; its first server is used for everything until a call to it fails, then it moves to the end.
 Gossip reports servers one by one, and calls begin with the first, so at the start a new server may take any place.
 Later it never takes the first, or a share of all agents would come at once while it still catches up: it gets its share
-as each agent reshuffles its list.
+as each agent reshuffles its list. A reshuffle changes the first server only once the chosen one has responded.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import TypeVar
 
@@ -22,10 +22,11 @@ REBALANCE_AFTER = 120.0
 
 
 class Router:
-    """The servers known to a client, by `ip:port`."""
+    """The servers known to a client, by `ip:port`. `probe` starts to test a server, and calls `prefer` if it works."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, probe: Callable[[str], None]) -> None:
         self._random = random
+        self._probe = probe
         self._servers: list[str] = []
         self._rebalance_at = 0.0
         self._is_settled = False
@@ -51,10 +52,23 @@ class Router:
             return None
         if now >= self._rebalance_at:
             if self._rebalance_at:
-                self._random.shuffle(self._servers)
-                self._is_settled = True
+                self._reshuffle()
             self._rebalance_at = now + REBALANCE_AFTER * (1 + self._random.random() / 2)
         return self._servers[0]
+
+    def _reshuffle(self) -> None:
+        current = self._servers[0]
+        self._random.shuffle(self._servers)
+        self._is_settled = True
+        if (chosen := self._servers[0]) != current:
+            self.prefer(current)
+            self._probe(chosen)
+
+    def prefer(self, address: str) -> None:
+        """Use a server from now on, if it is still known."""
+        if address in self._servers:
+            self._servers.remove(address)
+            self._servers.insert(0, address)
 
     def mark_failed(self, address: str) -> None:
         """Move a server to the end after a failed call."""

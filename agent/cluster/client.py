@@ -39,7 +39,7 @@ from model.errors import FORWARDED, NoLeader, NoServers, RateLimited, RpcError, 
 from model.go.text import go_quote
 from model.membership import ALL_SEGMENTS
 from model.metrics import METRICS
-from model.structs.base import Query
+from model.structs.base import Empty, Query
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
@@ -110,7 +110,7 @@ class Client(SubscribingCaller):
         self.config = config
         self.datacenter = config.datacenter
         self.node_name = config.node_name
-        self.router = Router(random.Random())
+        self.router = Router(random.Random(), self._start_probe)
         is_only_address = config.has_gossip and (config.lan is None or config.lan.bind in ("", config.bind))
         self.dialer = Dialer(choose_source(config.bind, is_only_address), config.security)
         self.pool = Pool(self.dialer) if config.has_gossip else RelayingPool(self.dialer, self.router)
@@ -202,6 +202,19 @@ class Client(SubscribingCaller):
                 for info in servers
                 if info.status in (Status.ALIVE, Status.LEAVING) and info.datacenter == self.datacenter
             )
+
+    def _start_probe(self, address: str) -> None:
+        self._tasks.run("testing a server", self._probe(address))
+
+    async def _probe(self, address: str) -> None:
+        """Change to a server if it responds: gossip may work while its RPC port does not."""
+        try:
+            await self.pool.call(address, "Status.Ping", Empty())
+        except (RpcError, ConnectionError) as error:
+            log.debug("not changing to a server: address=%s error=%s", address, error)
+            self.router.mark_failed(address)
+        else:
+            self.router.prefer(address)
 
     def limit_calls(self, rate: float, burst: int) -> None:
         """Allow `rate` calls per second (0: unlimited), and bursts of `burst`."""

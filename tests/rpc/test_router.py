@@ -14,7 +14,16 @@ LATER = 2 * REBALANCE_AFTER
 @pytest.fixture
 def routers() -> list[Router]:
     random = Random(1)
-    return [Router(random) for _ in range(1200)]
+    return [create_router(random) for _ in range(1200)]
+
+
+def create_router(random, silent=()) -> Router:
+    def probe(address):
+        if address not in silent:
+            router.prefer(address)
+
+    router = Router(random, probe)
+    return router
 
 
 def tell(routers: list[Router], servers: list[str], now: float) -> Counter[str | None]:
@@ -57,3 +66,10 @@ def test_a_server_that_is_added_later_gets_its_share_with_the_next_reshuffle(rou
     before = tell(routers, SERVERS[:2], LATER)
     assert tell(routers, SERVERS, LATER + 1) == before
     assert is_even(tell(routers, SERVERS, 2 * LATER), SERVERS)
+
+
+def test_a_reshuffle_never_leads_to_a_server_that_does_not_respond() -> None:
+    router = create_router(Random(1), silent=SERVERS[:1])
+    router.update(SERVERS)
+    router.mark_failed(SERVERS[0])
+    assert {router.pick(number * LATER) for number in range(50)} == set(SERVERS[1:])

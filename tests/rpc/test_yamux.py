@@ -241,6 +241,9 @@ async def test_calls_time_out_and_blocking_calls_get_their_wait_in_addition() ->
         await pool.call(address, "KVS.Get", KeyRequest(key="a"))
     blocking = KeyRequest(key="a", min_query_index=1, max_query_time=60_000_000_000)
     assert (await pool.call(address, "KVS.Get", blocking)).index == 7
+    pool.default_query_time = 0.1
+    with pytest.raises(ConnectionError, match="in time"):
+        await pool.call(address, "KVS.Get", KeyRequest(key="a", min_query_index=1))
     await pool.close()
     await listener.stop()
 

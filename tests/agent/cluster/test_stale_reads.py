@@ -25,7 +25,7 @@ class Servers:
     def __init__(self, **answers: Any) -> None:
         self.answers = answers
         self.asked: list[str] = []
-        self.router = Router(random.Random(1))
+        self.router = Router(random.Random(1), lambda address: self.router.prefer(address))
         self.router.update(answers)
 
     async def ask(self, address: str, method: str, args: Wire) -> Any:
