@@ -28,7 +28,6 @@ from mesh.snapshot.endpoints import (
     direct_ports,
     endpoint_of,
     endpoints_of,
-    exposes_servers,
     failing_endpoints,
     handshake_delay,
     has_failed,
@@ -56,16 +55,13 @@ from model.structs.catalog import (
     ServiceRef,
 )
 from model.structs.catalog_rpc import (
-    DatacenterIndexedCheckServiceNodes,
     DatacentersRequest,
     DCSpecificRequest,
     IndexedCheckServiceNodes,
     IndexedGatewayServices,
-    IndexedNodesWithGateways,
     IndexedPeeredServiceList,
     IndexedServiceList,
     PartitionSpecificRequest,
-    ServiceDumpRequest,
     ServiceSpecificRequest,
 )
 from model.structs.config_rpc import (
@@ -529,51 +525,6 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
         waits = wake_timeout(services), handshake_delay(services)
         has_grpc = any(map(is_grpc_program, filter(None, services)))
         return QueryInstances(reply.service, reply.datacenter, endpoints, reply.namespace, *waits, has_grpc)
-
-
-class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
-    """The healthy gateways of a kind in a datacenter; `wan` as for `Endpoints`."""
-
-    method = "Internal.ServiceDump"
-    is_of_catalog = True
-    kind: str
-    datacenter: str
-    wan: bool = False
-
-    def request(self) -> Query:
-        return ServiceDumpRequest(service_kind=self.kind, use_service_kind=True, datacenter=self.datacenter)
-
-    def extract(self, reply: IndexedNodesWithGateways) -> tuple[Endpoint, ...]:
-        rows = reply.nodes or ()
-        return endpoints_of(rows, self.wan) or endpoints_of(ignore_stopping(rows), self.wan)
-
-
-class RemoteGateways(Part, frozen=True):
-    """A datacenter's healthy mesh gateways by WAN address, and those of them that also expose its servers."""
-
-    datacenter: str
-    all: tuple[Endpoint, ...] = ()
-    to_servers: tuple[Endpoint, ...] = ()
-
-
-class FederatedGateways(Dependency[tuple[RemoteGateways, ...]], frozen=True):
-    """The mesh gateways of every datacenter. The local servers have them without querying remote ones."""
-
-    method = "FederationState.ListMeshGateways"
-    is_optional = True
-    datacenter: str
-
-    def request(self) -> Query:
-        return DCSpecificRequest(datacenter=self.datacenter)
-
-    def extract(self, reply: DatacenterIndexedCheckServiceNodes) -> tuple[RemoteGateways, ...]:
-        result = []
-        for datacenter, rows in sorted((reply.datacenter_nodes or {}).items()):
-            exposing = [row for row in rows or () if exposes_servers(row.service)]
-            result.append(
-                RemoteGateways(datacenter, endpoints_of(rows or (), wan=True), endpoints_of(exposing, wan=True))
-            )
-        return tuple(result)
 
 
 class Entry(Dependency[Any], frozen=True):

@@ -27,8 +27,6 @@ from mesh.snapshot.dependencies import (
     Endpoints,
     Entries,
     Entry,
-    FederatedGateways,
-    Gateways,
     GatewayServices,
     Identity,
     ImportedServices,
@@ -40,6 +38,7 @@ from mesh.snapshot.dependencies import (
 )
 from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT, exposes_servers, is_address
+from mesh.snapshot.mesh_gateways import FederatedGateways, Gateways
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -358,7 +357,7 @@ def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] |
         return
     for datacenter in draft.require(Datacenters()) or ():
         if datacenter != local_datacenter:
-            yield datacenter, draft.require(Gateways(ServiceKind.MESH_GATEWAY, datacenter, wan=True))
+            yield datacenter, draft.instances(Gateways(datacenter, wan=True)).endpoints
 
 
 def _datacenter_chain(datacenter: str, cluster: str) -> FilterChain:

@@ -34,10 +34,11 @@ from mesh.snapshot.calls.extensions import (
     scale_copies,
     target_extensions,
 )
-from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
+from mesh.snapshot.dependencies import Chain, Endpoints, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.hosts import ExternalTarget, external_cluster, find_host
 from mesh.snapshot.locality_order import prioritize_endpoints, sort_targets
+from mesh.snapshot.mesh_gateways import through_gateways
 from mesh.snapshot.parts import (
     AppProtocol,
     Balancing,
@@ -58,7 +59,7 @@ from mesh.snapshot.route_filters import (
 )
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
-from model.kinds import CONNECT_PROXY, ServiceKind
+from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, stored
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import EnvoyExtension, Upstream, referred_service
@@ -578,18 +579,7 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
         return instances  # Without a remote instance, the gateway would lead nowhere.
     if target.peer and mode == "remote":
         return instances  # The instances that a peer reports are its gateways.
-    gateways = (
-        Gateways(ServiceKind.MESH_GATEWAY, datacenter)
-        if mode == "local"
-        else Gateways(ServiceKind.MESH_GATEWAY, target.datacenter, wan=True)
-    )
-    gateway_endpoints = draft.require(gateways)
-    return msgspec.structs.replace(
-        instances,
-        endpoints=None
-        if gateway_endpoints is None
-        else tuple(Endpoint(endpoint.address, endpoint.port) for endpoint in gateway_endpoints),
-    )
+    return through_gateways(draft, instances, datacenter if mode == "local" else target.datacenter)
 
 
 # Parts of entries

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from mesh.snapshot.dependencies import Datacenters, Dependency, Gateways
+from mesh.snapshot.dependencies import Datacenters, Dependency, Instances
+from mesh.snapshot.mesh_gateways import Gateways
 from mesh.snapshot.parts import Endpoint, HttpProxy, OutlierDetection, TcpProxy
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.config_rpc import FederationState
@@ -241,7 +242,9 @@ async def test_a_mesh_gateway_forwards_by_server_name(world: World) -> None:
     async def answer(dependency: Dependency[object]) -> object:
         if isinstance(dependency, Datacenters):
             return ("dc1", "dc2")
-        return (Endpoint("192.0.2.1", 443),) if isinstance(dependency, Gateways) else await original(dependency)
+        return (
+            Instances((Endpoint("192.0.2.1", 443),)) if isinstance(dependency, Gateways) else await original(dependency)
+        )
 
     world.answer = answer  # type: ignore[method-assign]
     tagged = {"lan": {"Address": "10.0.0.1", "Port": 8443}, "wan": {"Address": "192.0.2.9", "Port": 443}}

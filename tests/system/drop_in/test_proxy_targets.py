@@ -1,0 +1,70 @@
+"""Where proxies send calls, as their Envoys report it. The instances exist only in the catalog."""
+
+import json
+
+import pytest
+
+from tests.support.mesh import Mesh, ask
+from tests.support.process import free_ports
+from tests.support.waiting import until
+
+
+@pytest.fixture(scope="module")
+def server(shared_lab):
+    return shared_lab.start_server()
+
+
+@pytest.fixture(scope="module")
+def remote(shared_lab, server):
+    wan = [server.address("serf_wan")]
+    return shared_lab.start_server(datacenter="dc2", primary_datacenter="dc1", retry_join_wan=wan)
+
+
+@pytest.fixture
+def mesh(server, tmp_path):
+    with Mesh(server, tmp_path / "mesh") as mesh:
+        yield mesh
+
+
+def register(server, address, name, status="passing", **service):
+    """Register a service on a node that is named after its address."""
+    check = {"CheckID": name, "ServiceID": name, "Status": status}
+    body = {"Node": address, "Address": address, "Service": {"Service": name, "Port": 1, **service}, "Check": check}
+    server.put("catalog/register", body)
+
+
+def register_proxy(server, address, name, status="passing", proxy=None, **service):
+    register(server, address, name)
+    proxy = {"DestinationServiceName": name, **(proxy or {})}
+    register(server, address, f"{name}-proxy", status, Kind="connect-proxy", Proxy=proxy, **service)
+
+
+def start_sidecar(mesh, name, **proxy):
+    mesh.service(name, Address="127.0.0.1", proxy=proxy)
+
+
+def read_dump(mesh, proxy, *keys):
+    configs = json.loads(ask(mesh.admin[proxy], "/config_dump?include_eds")[1])["configs"]
+    return [item for config in configs for key in keys for item in config.get(key, ())]
+
+
+def list_endpoints(mesh, proxy, prefix):
+    """Return the weights by address and port, for the clusters whose names have a prefix."""
+    result = {}
+    for item in read_dump(mesh, proxy, "dynamic_endpoint_configs"):
+        config = item["endpoint_config"]
+        for group in config.get("endpoints", ()) if config["cluster_name"].startswith(prefix) else ():
+            for endpoint in group.get("lb_endpoints", ()):
+                address = endpoint["endpoint"]["address"]["socket_address"]
+                result[address["address"], address["port_value"]] = endpoint["load_balancing_weight"]
+    return result
+
+
+def test_a_critical_mesh_gateway_gets_calls_if_there_is_no_other(server, remote, mesh):
+    register_proxy(remote, "127.0.1.1", "far")
+    register(remote, "127.0.1.2", "gateway", "critical", Kind="mesh-gateway")
+    upstream = {"DestinationName": "far", "Datacenter": "dc2", "LocalBindPort": free_ports(1)[0]}
+    start_sidecar(mesh, "traveller", Upstreams=[{**upstream, "MeshGateway": {"Mode": "remote"}}])
+    until(lambda: list_endpoints(mesh, "traveller", "far.") == {("127.0.1.2", 1): 1})
+    register(remote, "127.0.1.2", "gateway", Kind="mesh-gateway", Weights={"Passing": 7, "Warning": 1})
+    until(lambda: list_endpoints(mesh, "traveller", "far.") == {("127.0.1.2", 1): 7})
