@@ -422,8 +422,9 @@ class Endpoints(Dependency[Instances], frozen=True):
         assigned = tagged_addresses(
             services, lambda item: gateway_tag if item.kind == ServiceKind.TERMINATING_GATEWAY else VIRTUAL_TAG
         )
+        own = [item for item in services if not _is_linked_gateway(item)]
         # A Kubernetes address in a peer may belong to a different service here.
-        reported = tagged_addresses(services, lambda item: CLUSTER) if not self.peer else set()
+        reported = tagged_addresses(own, lambda item: CLUSTER) if not self.peer else set()
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
         meta = metas[0] if metas else PeeringServiceMeta()
         return Instances(
@@ -443,9 +444,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             ports=named_ports(services),
             direct_ports=direct_ports(services),
             pod_ports=pod_ports(services),
-            default_port=next(
-                (tag.port for item in services if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0
-            ),
+            default_port=next((tag.port for item in own if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0),
             outside=endpoints_of(
                 (row for row in rows if row.service and _is_linked_gateway(row.service)), self.wan, self.only_passing
             ),

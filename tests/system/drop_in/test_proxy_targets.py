@@ -48,6 +48,22 @@ def read_dump(mesh, proxy, *keys):
     return [item for config in configs for key in keys for item in config.get(key, ())]
 
 
+def start_transparent_sidecar(mesh, name, **proxy):
+    start_sidecar(mesh, name, Mode="transparent", TransparentProxy={"OutboundListenerPort": free_ports(1)[0]}, **proxy)
+
+
+def list_addresses(mesh, proxy, cluster_prefix):
+    """Return the addresses whose TCP connections a transparent proxy sends to some clusters."""
+    states = [item.get("active_state", {}) for item in read_dump(mesh, proxy, "dynamic_listeners")]
+    return {
+        item["address_prefix"]
+        for state in states
+        for chain in state.get("listener", {}).get("filter_chains", ())
+        if chain["filters"][-1]["typed_config"].get("cluster", "").startswith(cluster_prefix)
+        for item in chain.get("filter_chain_match", {}).get("prefix_ranges", ())
+    }
+
+
 def list_endpoints(mesh, proxy, prefix):
     """Return the weights by address and port, for the clusters whose names have a prefix."""
     result = {}
@@ -68,3 +84,12 @@ def test_a_critical_mesh_gateway_gets_calls_if_there_is_no_other(server, remote,
     until(lambda: list_endpoints(mesh, "traveller", "far.") == {("127.0.1.2", 1): 1})
     register(remote, "127.0.1.2", "gateway", Kind="mesh-gateway", Weights={"Passing": 7, "Warning": 1})
     until(lambda: list_endpoints(mesh, "traveller", "far.") == {("127.0.1.2", 1): 7})
+
+
+def test_the_address_of_a_terminating_gateway_is_not_that_of_its_services(server, mesh):
+    server.write_entry("terminating-gateway", "exit", Services=[{"Name": "legacy"}])
+    register(server, "127.0.2.1", "legacy")
+    tagged = {"virtual": {"Address": "127.0.2.3", "Port": 8443}}
+    register(server, "127.0.2.2", "exit", Kind="terminating-gateway", TaggedAddresses=tagged)
+    start_transparent_sidecar(mesh, "modern")
+    assert "127.0.2.3" not in until(lambda: list_addresses(mesh, "modern", "legacy."))
