@@ -386,7 +386,8 @@ class Endpoints(Dependency[Instances], frozen=True):
 
     `connect`: their endpoints in the mesh, not those of the service itself. `wan`: by the addresses that they have for
     other datacenters. `filter` is the expression of a subset, `only_passing` leaves out instances with warnings, and
-    `port` those without a port of that name. `unproxied` adds the Pods without a proxy.
+    `port` those without a port of that name. `unproxied` adds the Pods without a proxy. `dialed_directly`: the service's
+    entries allow calls to single instances.
     """
 
     method = "Health.ServiceNodes"
@@ -400,6 +401,7 @@ class Endpoints(Dependency[Instances], frozen=True):
     peer: str = ""
     port: str = ""
     unproxied: bool = False
+    dialed_directly: bool = False
 
     def request(self) -> Query:
         return ServiceSpecificRequest(
@@ -425,6 +427,7 @@ class Endpoints(Dependency[Instances], frozen=True):
         own = [item for item in services if not _is_linked_gateway(item)]
         # A Kubernetes address in a peer may belong to a different service here.
         reported = tagged_addresses(own, lambda item: CLUSTER) if not self.peer else set()
+        dialed = [row for row in rows if row.service and is_dialed_directly(row.service, self.dialed_directly)]
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
         meta = metas[0] if metas else PeeringServiceMeta()
         return Instances(
@@ -435,8 +438,8 @@ class Endpoints(Dependency[Instances], frozen=True):
             handshake_delay=timeout and handshake_delay(services),
             has_grpc_programs=any(map(is_grpc_program, services)),
             places=self._localities(rows),
-            direct=direct_addresses(row for row in rows if row.service and is_dialed_directly(row.service)),
-            direct_indexes=direct_indexes(rows),
+            direct=direct_addresses(dialed),
+            direct_indexes=direct_indexes(dialed),
             pods=pod_addresses(services),
             virtual=tuple(sorted(assigned | reported)),
             given=tuple(sorted(assigned)),

@@ -114,11 +114,11 @@ def direct_addresses(rows: Iterable[CheckServiceNode]) -> tuple[str, ...]:
 
 
 def direct_indexes(rows: Iterable[CheckServiceNode]) -> tuple[tuple[str, int], ...]:
-    """Return `Instances.direct_indexes`, in ascending order."""
+    """Return `Instances.direct_indexes` for the instances that are dialed directly, in ascending order."""
     indexes = {
         (address, row.service.modify_index)
         for row in rows
-        if row.service is not None and is_dialed_directly(row.service) and POD_UID not in (row.service.meta or ())
+        if row.service is not None and POD_UID not in (row.service.meta or ())
         for address in direct_addresses((row,))
     }
     return tuple(sorted(indexes))
@@ -140,9 +140,11 @@ def pod_addresses(services: Iterable[NodeService]) -> PodAddresses:
     return PodAddresses(frozenset(item.address for item in pods), pods[0].port, tuple(sorted(open_ports)))
 
 
-def is_dialed_directly(proxy: NodeService) -> bool:
-    """Return whether calls to a proxy's address are calls to its service."""
-    return owns_pod_address(proxy) if has_pod_address(proxy) else proxy.proxy.transparent_proxy.dialed_directly
+def is_dialed_directly(proxy: NodeService, by_entries: bool) -> bool:
+    """Return whether calls to a proxy's address are calls to its service; `by_entries`: those say so for all."""
+    if has_pod_address(proxy):
+        return owns_pod_address(proxy)
+    return proxy.proxy.transparent_proxy.dialed_directly or (by_entries and not is_unproxied(proxy))
 
 
 def claimed_addresses(rows: Sequence[CheckServiceNode]) -> frozenset[str]:

@@ -9,7 +9,6 @@ import msgspec
 from mesh.chains import dialed_routes, for_caller
 from mesh.snapshot.dependencies import Endpoints, Instances
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.upstreams import with_own_router
 from model.namespaces import Stored, spelled
 from model.structs.catalog import ServiceRef
@@ -64,11 +63,9 @@ def _find_instances(draft: Draft, service: VirtualService) -> Instances:
     dependency = Endpoints(service.service, draft.datacenter, peer=service.peer, namespace=service.namespace)
     instances = draft.instances(dependency)
     if not service.peer:
+        if _allows_direct_calls(draft, service):
+            instances = draft.instances(msgspec.structs.replace(dependency, dialed_directly=True))
         instances = _with_routed_ports(draft, service, instances)
-        if instances.pods.addresses.issuperset(instances.direct) and _allows_direct_calls(draft, service):
-            proxied = (endpoint.address for endpoint in instances.endpoints or () if not endpoint.is_unproxied)
-            addresses = {*instances.direct, *(set(filter(is_ip_address, proxied)) - instances.pods.addresses)}
-            instances = msgspec.structs.replace(instances, direct=tuple(sorted(addresses)))
     if not instances.outside:
         return instances
     registered = draft.instances(msgspec.structs.replace(dependency, connect=False))

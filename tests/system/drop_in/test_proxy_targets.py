@@ -93,3 +93,12 @@ def test_the_address_of_a_terminating_gateway_is_not_that_of_its_services(server
     register(server, "127.0.2.2", "exit", Kind="terminating-gateway", TaggedAddresses=tagged)
     start_transparent_sidecar(mesh, "modern")
     assert "127.0.2.3" not in until(lambda: list_addresses(mesh, "modern", "legacy."))
+
+
+def test_an_entry_lets_callers_dial_every_instance_directly(server, mesh):
+    server.write_entry("service-defaults", "db", TransparentProxy={"DialedDirectly": True})
+    register_proxy(server, "127.0.3.1", "db")
+    register_proxy(server, "127.0.3.2", "db", proxy={"TransparentProxy": {"DialedDirectly": True}})
+    register_proxy(server, "127.0.3.3", "db", "critical")
+    start_transparent_sidecar(mesh, "replica")
+    until(lambda: list_addresses(mesh, "replica", "passthrough~db.") == {"127.0.3.1", "127.0.3.2", "127.0.3.3"})
