@@ -46,7 +46,10 @@ def _add_path(draft: Draft, path: ExposePath, port: int) -> None:
     if port != draft.service.proxy.local_service_port or lacks_http2 or draft.registration.activator_ports:
         cluster = naming.exposed_cluster(port)
         local, source = local_endpoint(draft, port)
-        draft.add_cluster(Cluster(cluster, "", "static", (local,), protocol=protocol, source_address=source))
+        timeout = draft.settings.milliseconds("local_connect_timeout_ms") or 5.0
+        draft.add_cluster(
+            Cluster(cluster, "", "static", (local,), protocol=protocol, connect_timeout=timeout, source_address=source)
+        )
     _add_listener(draft, path, Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path)), protocol)
 
 

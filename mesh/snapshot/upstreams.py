@@ -111,6 +111,13 @@ class Upstreams:
         dependency = with_own_router(self._draft, self._chain_dependency(upstream, settings))
         return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
 
+    def direct_connect_timeout(self, upstream: Upstream) -> float:
+        """Return the seconds that a connection to one instance of a local upstream may take."""
+        chain = self._draft.require(self._draft.local_chain(destination_of(upstream)))
+        targets = (chain.targets or {}).values() if chain is not None else ()
+        central = (item.connect_timeout / SECOND for item in targets if item.service_ref == destination_of(upstream))
+        return self._settings(upstream).milliseconds("connect_timeout_ms") or next(central, 0) or 5.0
+
     def _traffic_chain(
         self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
     ) -> FilterChain:

@@ -83,6 +83,7 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
     stat_prefix = naming.upstream_stats(service, draft.datacenter)
     chain = None if upstream.destination_peer else draft.require(draft.local_chain(service))
     tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
+    timeout = Upstreams(draft, trust_domain).direct_connect_timeout(upstream)
 
     def add_cluster(cluster: str, port: str = "", proxy_port: int = 0) -> tuple[WeightedCluster]:
         draft.add_cluster(
@@ -90,6 +91,7 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
                 cluster,
                 name,
                 "original-destination",
+                connect_timeout=timeout,
                 tls=msgspec.structs.replace(tls, alpn=(port_protocol(port),) if port else ()),
                 namespace=namespace,
                 extensions=cluster_extensions(draft, (chain and chain.envoy_extensions) or (), port=port),

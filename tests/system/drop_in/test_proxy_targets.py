@@ -64,6 +64,11 @@ def list_addresses(mesh, proxy, cluster_prefix):
     }
 
 
+def list_connect_timeouts(mesh, proxy, prefix):
+    clusters = [item["cluster"] for item in read_dump(mesh, proxy, "dynamic_active_clusters")]
+    return [cluster["connect_timeout"] for cluster in clusters if cluster["name"].startswith(prefix)]
+
+
 def list_endpoints(mesh, proxy, prefix):
     """Return the weights by address and port, for the clusters whose names have a prefix."""
     result = {}
@@ -102,3 +107,13 @@ def test_an_entry_lets_callers_dial_every_instance_directly(server, mesh):
     register_proxy(server, "127.0.3.3", "db", "critical")
     start_transparent_sidecar(mesh, "replica")
     until(lambda: list_addresses(mesh, "replica", "passthrough~db.") == {"127.0.3.1", "127.0.3.2", "127.0.3.3"})
+
+
+def test_direct_calls_and_exposed_paths_have_the_configured_connect_timeouts(server, mesh):
+    server.write_entry("service-resolver", "slow", ConnectTimeout="33s")
+    register_proxy(server, "127.0.4.1", "slow", proxy={"TransparentProxy": {"DialedDirectly": True}})
+    listener, local = free_ports(2)
+    exposed = {"Paths": [{"Path": "/metrics", "ListenerPort": listener, "LocalPathPort": local}]}
+    start_transparent_sidecar(mesh, "patient", Expose=exposed, Config={"local_connect_timeout_ms": 12000})
+    until(lambda: list_connect_timeouts(mesh, "patient", "passthrough~slow.") == ["33s"])
+    assert list_connect_timeouts(mesh, "patient", "exposed_cluster_") == ["12s"]
