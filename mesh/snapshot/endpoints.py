@@ -255,10 +255,12 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
         port = number
     if wan:
         tagged = (service.tagged_addresses or {}).get("wan")
-        if tagged is not None and tagged.address:
-            address, port = tagged.address, port if number and service.kind != CONNECT_PROXY else tagged.port or port
+        node_address = (node.tagged_addresses or {}).get("wan") or node.address
+        if tagged is not None and (tagged.address or tagged.port):
+            address = tagged.address or node_address
+            port = port if number and service.kind != CONNECT_PROXY else tagged.port or port
         elif not service.address:
-            address = (node.tagged_addresses or {}).get("wan") or node.address
+            address = node_address
     if not is_reachable(address, port) or (is_unproxied(service) and not is_remote_address(address)):
         return None
     workload = workload_labels(service) if service.meta and WORKLOAD in service.meta else None

@@ -396,7 +396,8 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     datacenter = draft.datacenter
     domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
-        instances = draft.instances(Endpoints(service.name, datacenter, peer=peer, namespace=service.namespace))
+        dependency = Endpoints(service.name, datacenter, wan=True, peer=peer, namespace=service.namespace)
+        instances = draft.instances(dependency)
         if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
             draft.add_cluster(_remote_cluster(draft, instances.server_name, timeout, service), instances.endpoints)
 

@@ -117,3 +117,10 @@ def test_direct_calls_and_exposed_paths_have_the_configured_connect_timeouts(ser
     start_transparent_sidecar(mesh, "patient", Expose=exposed, Config={"local_connect_timeout_ms": 12000})
     until(lambda: list_connect_timeouts(mesh, "patient", "passthrough~slow.") == ["33s"])
     assert list_connect_timeouts(mesh, "patient", "exposed_cluster_") == ["12s"]
+
+
+def test_a_wan_address_with_only_a_port_is_at_the_node(server, remote, mesh):
+    register_proxy(remote, "127.0.5.1", "mapped", Address="127.0.5.2", TaggedAddresses={"wan": {"Port": 4443}})
+    upstream = {"DestinationName": "mapped", "Datacenter": "dc2", "LocalBindPort": free_ports(1)[0]}
+    start_sidecar(mesh, "visitor", Upstreams=[upstream])
+    until(lambda: list_endpoints(mesh, "visitor", "mapped.") == {("127.0.5.1", 4443): 1})
