@@ -403,8 +403,11 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
 
 
 def _subsets(resolver: ServiceResolverConfigEntry | None) -> Iterable[tuple[str, ServiceResolverSubset]]:
-    """Return the service as a whole, and its subsets."""
-    return [("", ServiceResolverSubset()), *sorted((resolver.subsets or {}).items() if resolver is not None else ())]
+    """Return a service's subsets by name. "" is the default, for callers that know no resolver, such as native ones."""
+    if resolver is None:
+        return [("", ServiceResolverSubset())]
+    subsets = resolver.subsets or {}
+    return [("", subsets.get(resolver.default_subset) or ServiceResolverSubset()), *sorted(subsets.items())]
 
 
 def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
@@ -448,10 +451,8 @@ def _list_egresses(
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), address)
         if link.service_kind != "service":  # It has no instances besides.
             return
-    subsets = dict(_subsets(resolver))
     default = resolver.default_subset if resolver is not None else ""
-    subsets[""] = subsets.get(default) or subsets[""]  # For callers that know no resolver, such as native ones.
-    for subset, definition in subsets.items():
+    for subset, definition in _subsets(resolver):
         dependency = Endpoints(
             service.name,
             datacenter,

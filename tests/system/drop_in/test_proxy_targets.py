@@ -124,3 +124,14 @@ def test_a_wan_address_with_only_a_port_is_at_the_node(server, remote, mesh):
     upstream = {"DestinationName": "mapped", "Datacenter": "dc2", "LocalBindPort": free_ports(1)[0]}
     start_sidecar(mesh, "visitor", Upstreams=[upstream])
     until(lambda: list_endpoints(mesh, "visitor", "mapped.") == {("127.0.5.1", 4443): 1})
+
+
+def test_a_mesh_gateway_sends_calls_without_a_subset_to_the_default_one(server, mesh):
+    subsets = {"stable": {"Filter": "Service.Meta.track == stable"}}
+    server.write_entry("service-resolver", "shop", Subsets=subsets, DefaultSubset="stable")
+    register_proxy(server, "127.0.6.1", "shop", Meta={"track": "stable"})
+    register_proxy(server, "127.0.6.2", "shop", Meta={"track": "canary"})
+    gateway = {"Kind": "mesh-gateway", "Name": "border", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+    server.put("agent/service/register", gateway)
+    mesh.envoy("border", "-proxy-id=border")
+    until(lambda: list_endpoints(mesh, "border", "shop.") == {("127.0.6.1", 1): 1})
