@@ -8,11 +8,13 @@ from mesh.redirection import OUTBOUND_PORT
 from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
+from mesh.services.upstream_settings import ALL_UPSTREAMS
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
 from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
 from mesh.snapshot.dependencies import AllowedUpstreams, Dependency, IntentionDestinations, IntentionUpstreams
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
+from model.structs.catalog import Upstream
 
 _CALLING_KEYS = ("envoy_dns_discovery_type", "local_idle_timeout_ms", "max_request_headers_kb", "xds_fetch_timeout_ms")
 """The settings of a proxy that the parts for its calls depend on."""
@@ -20,13 +22,16 @@ _CALLING_KEYS = ("envoy_dns_discovery_type", "local_idle_timeout_ms", "max_reque
 
 def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
     """Return the dependency of a proxy, still without the services that it may call."""
-    unbound = (
+    unbound = [
         replace(item, local_bind_address="", local_bind_port=0, local_bind_socket_mode="", local_bind_socket_path="")
         for item in draft.upstreams
-    )
+    ]
+    gateway = draft.service.proxy.mesh_gateway
+    if gateway.mode and not any(item.destination_name == ALL_UPSTREAMS for item in unbound):
+        unbound.append(Upstream(destination_name=ALL_UPSTREAMS, mesh_gateway=gateway))  # It has no central settings.
     return SharedCalls(
         _describe_caller(draft, trust_domain),
-        Hashed(list(unbound)),
+        Hashed(unbound),
         Hashed(effective_egress(draft.policies)),
         # In `default` it saves a round. Other namespaces share their parts until those ask.
         answers=frozenset() if draft.namespace else frozenset([(OwnNamespace(), draft.namespace)]),

@@ -135,3 +135,14 @@ def test_a_mesh_gateway_sends_calls_without_a_subset_to_the_default_one(server, 
     server.put("agent/service/register", gateway)
     mesh.envoy("border", "-proxy-id=border")
     until(lambda: list_endpoints(mesh, "border", "shop.") == {("127.0.6.1", 1): 1})
+
+
+def test_a_transparent_proxy_without_central_settings_keeps_its_gateway_mode(shared_lab, server, remote):
+    server.write_entry("service-resolver", "moved", Redirect={"Datacenter": "dc2"})
+    register_proxy(server, "127.0.7.1", "moved")
+    register_proxy(remote, "127.0.7.2", "moved")
+    register(server, "127.0.7.3", "gateway", Kind="mesh-gateway")
+    client = shared_lab.start_client(server, enable_central_service_config=False, ports={"grpc": free_ports(1)[0]})
+    with Mesh(client, client.folder / "mesh") as mesh:
+        start_transparent_sidecar(mesh, "loner", MeshGateway={"Mode": "local"})
+        until(lambda: ("127.0.7.3", 1) in list_endpoints(mesh, "loner", "moved."))
