@@ -386,8 +386,8 @@ class Endpoints(Dependency[Instances], frozen=True):
 
     `connect`: their endpoints in the mesh, not those of the service itself. `wan`: by the addresses that they have for
     other datacenters. `filter` is the expression of a subset, `only_passing` leaves out instances with warnings, and
-    `port` those without a port of that name. `unproxied` adds the Pods without a proxy. `dialed_directly`: the service's
-    entries allow calls to single instances.
+    `port` those without a port of that name. `unproxied` adds the Pods without a proxy. `dialed_directly`: the
+    service's entries allow calls to single instances.
     """
 
     method = "Health.ServiceNodes"

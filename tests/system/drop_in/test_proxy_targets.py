@@ -74,7 +74,8 @@ def list_endpoints(mesh, proxy, prefix):
     result = {}
     for item in read_dump(mesh, proxy, "dynamic_endpoint_configs"):
         config = item["endpoint_config"]
-        for group in config.get("endpoints", ()) if config["cluster_name"].startswith(prefix) else ():
+        name = config["cluster_name"].rpartition("~")[2]  # A hash of an upstream's own settings may precede it.
+        for group in config.get("endpoints", ()) if name.startswith(prefix) else ():
             for endpoint in group.get("lb_endpoints", ()):
                 address = endpoint["endpoint"]["address"]["socket_address"]
                 result[address["address"], address["port_value"]] = endpoint["load_balancing_weight"]
