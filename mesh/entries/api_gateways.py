@@ -65,6 +65,7 @@ MAX_CLAIMS = 4
 _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
 _PATH_KINDS = ("exact", "prefix", "regex", "below")
+_PEM_MARKER = re.compile(r"-----(BEGIN|END) [A-Z ]+-----")
 
 
 def _require_name(name: str) -> None:
@@ -392,6 +393,15 @@ def _condition_problem(condition: HTTPHeaderMatch | HTTPQueryMatch, kinds: Seque
     )
 
 
+def _find_pem_block(text: str, label: str) -> bytes:
+    """Return the first block of a kind, or nothing. Envoy reads it only if its markers have lines of their own."""
+    lines = [line.rstrip() for line in text.split("\n")]
+    markers = [number for number, line in enumerate(lines) if line.startswith("-----") and f" {label}-----" in line]
+    if len(markers) < 2 or not all(_PEM_MARKER.fullmatch(lines[number]) for number in markers[:2]):
+        return b""
+    return "\n".join(lines[markers[0] : markers[1] + 1]).encode()
+
+
 def _load_private_key(pem: bytes) -> Any:
     """Read a key without testing RSA's primes, which takes 0.1 s or more, several times in each compilation."""
     key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
@@ -415,15 +425,15 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
     """Return the stored form of a certificate, which must belong to its key. Raises RpcError."""
     _require_name(entry.name)
     try:
-        key = _load_private_key(entry.private_key.encode())
+        key = _load_private_key(_find_pem_block(entry.private_key, "PRIVATE KEY"))
     except (ValueError, TypeError, UnsupportedAlgorithm):  # The last: exotic curves.
         raise RpcError("failed to parse private key PEM") from None
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size < 2048:
         raise RpcError("key length must be at least 2048 bits")
-    if "-----BEGIN CERTIFICATE-----" not in entry.certificate:
+    if not (certificate := _find_pem_block(entry.certificate, "CERTIFICATE")):
         raise RpcError("failed to parse certificate PEM")
     try:
-        public: Any = x509.load_pem_x509_certificate(entry.certificate.encode()).public_key()
+        public: Any = x509.load_pem_x509_certificate(certificate).public_key()
     except (ValueError, UnsupportedAlgorithm):
         raise RpcError("failed to parse certificate: x509: malformed certificate") from None
     if type(public) is not type(key.public_key()):

@@ -1,8 +1,11 @@
 """The RSA key of an inline certificate, which each compilation of documents validates several times."""
 
 import datetime
+import textwrap
+from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -52,3 +55,17 @@ def test_a_sound_key_is_accepted_without_the_slow_test_of_its_primes(
 def test_a_damaged_key_is_refused(key: rsa.RSAPrivateKey, number: str) -> None:
     with pytest.raises(RpcError, match="failed to parse private key PEM"):
         normalize_certificate(compose_entry(key, number))
+
+
+@pytest.mark.parametrize("field", ["certificate", "private_key"])
+@pytest.mark.parametrize("change", [lambda pem: textwrap.indent(pem, "  "), lambda pem: pem.replace("\n", " ")])
+def test_markers_need_lines_of_their_own(key: rsa.RSAPrivateKey, field: str, change: Callable[[str], str]) -> None:
+    entry = compose_entry(key)
+    with pytest.raises(RpcError, match=f"failed to parse {field.replace('_', ' ')} PEM"):
+        normalize_certificate(msgspec.structs.replace(entry, **{field: change(getattr(entry, field))}))
+
+
+def test_other_text_and_blocks_are_skipped(key: rsa.RSAPrivateKey) -> None:
+    entry = compose_entry(key)
+    both = f"Bag Attributes\n{entry.private_key}{entry.certificate}".replace("\n", "\r\n")
+    assert normalize_certificate(msgspec.structs.replace(entry, certificate=both, private_key=both)).certificate == both
