@@ -135,40 +135,41 @@ def _bind_route(
     if gateway is None:
         yield _condition("Bound", False, "GatewayNotFound", "gateway was not found", parent)
         return
-    failed = f"failed to bind route {route.name} to gateway {parent.name}"
     listeners = [item for item in gateway.listeners or () if parent.section_name in ("", item.name)]
     if isinstance(route, TCPRouteConfigEntry) and route.ports:
         listeners = [item for item in listeners if item.port in route.ports]
         if not listeners:
-            yield _condition("Bound", False, "FailedToBind", f"{failed}: no listener has one of its Ports", parent)
+            text = f"failed to bind route {route.name} to gateway {parent.name}: no listener has one of its Ports"
+            yield _condition("Bound", False, "FailedToBind", text, parent)
             return
     protocol = "http" if isinstance(route, HTTPRouteConfigEntry) else route.protocol or "tcp"
     protocols = {"http": tuple(L7_PROTOCOLS), "tcp": ("tcp", "tls")}.get(protocol, (protocol,))
     compatible = [item for item in listeners if item.protocol in protocols]
-    if not listeners:
-        text = f"{failed} with listener '{parent.section_name}'"
-        yield _condition("Bound", False, "FailedToBind", text, parent)
-        return
-    if not compatible:
-        text = f"{failed}: listener {listeners[0].name} is not a {protocol} listener"
-        yield _condition("Bound", False, "FailedToBind", text, parent)
-        return
-    if not accepted:
-        text = f"failed to bind route to gateway {parent.name}: route has not been accepted"
-        yield _condition("Bound", False, "FailedToBind", text, parent)
-        return
     matching = [item for item in compatible if _shares_host(item, route)]
-    if not matching:
-        text = f"listener {compatible[-1].name} is does not have any hostnames that match the route"  # Consul's words
-        yield _condition(
-            "Bound", False, "FailedToBind", f"failed to bind route to gateway {parent.name}: {text}", parent
-        )
+    if not accepted or not matching:
+        text = _explain_failure(route, parent, listeners, protocol, accepted)
+        yield _condition("Bound", False, "FailedToBind", text, parent)
         return
     named = "" if route.namespace == gateway.namespace else spelled(route.namespace)
     reference = ResourceReference(route.kind, route.name, namespace=named)
     for listener in matching:
         bound_routes.setdefault((_key(gateway), listener.name), {})[reference] = route
     yield _condition("Bound", True, "Bound", "successfully bound route", parent)
+
+
+def _explain_failure(
+    route: Route, parent: ResourceReference, listeners: list[APIGatewayListener], protocol: str, accepted: bool
+) -> str:
+    """Return why a route is bound to none of the listeners that it names, in Consul's words."""
+    if listeners and not accepted:
+        return f"failed to bind route to gateway {parent.name}: route has not been accepted"
+    if others := [item.name for item in listeners if not _shares_host(item, route)]:
+        text = f"listener {others[-1]} is does not have any hostnames that match the route"
+        return f"failed to bind route to gateway {parent.name}: {text}"
+    failed = f"failed to bind route {route.name} to gateway {parent.name}"
+    if listeners and parent.section_name:
+        return f"{failed}: listener {parent.section_name} is not a {protocol} listener"
+    return f"{failed} with listener '{parent.section_name}'"
 
 
 def _shares_host(listener: APIGatewayListener, route: Route) -> bool:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from mesh.gateways.binding import bind
 from model.go.time import GoTime
 from model.structs.api_gateway import (
@@ -73,19 +75,22 @@ def test_a_route_is_bound_once_and_unbound_when_deleted() -> None:
 def test_a_route_says_why_it_is_not_bound() -> None:
     lost = ResourceReference("api-gateway", "nosuch")
     elsewhere = ResourceReference("api-gateway", "gw", "nosuch")
-    entries = Entries(gateway(APIGatewayListener("web", "", 80, "http")), route("r", PARENT, lost, elsewhere))
+    named = ResourceReference("api-gateway", "gw", "web")
+    entries = Entries(gateway(APIGatewayListener("web", "", 80, "http")), route("r", PARENT, lost, elsewhere, named))
     entries.bind()
     conditions = entries.rows["tcp-route", "r"].status.conditions
     assert [one.message for one in conditions] == [
         "route is valid",
-        "failed to bind route r to gateway gw: listener web is not a tcp listener",
+        "failed to bind route r to gateway gw with listener ''",
         "failed to bind route r to gateway gw with listener 'nosuch'",
+        "failed to bind route r to gateway gw: listener web is not a tcp listener",
         "gateway was not found",
     ]
 
 
-def test_a_route_that_is_not_accepted_is_not_bound() -> None:
-    entries = Entries(gateway(DB), TCPRouteConfigEntry("tcp-route", "r", [PARENT], []))
+@pytest.mark.parametrize("listener", [DB, APIGatewayListener("web", "", 80, "http")])
+def test_a_route_that_is_not_accepted_is_not_bound(listener: APIGatewayListener) -> None:
+    entries = Entries(gateway(listener), TCPRouteConfigEntry("tcp-route", "r", [PARENT], []))
     entries.bind()
     accepted, bound = entries.rows["tcp-route", "r"].status.conditions
     assert (accepted.status, bound.status) == ("False", "False")
