@@ -403,7 +403,7 @@ async def test_service_defaults_can_enable_direct_dialing(world: World) -> None:
         ({"a": [80], "b": [80]}, {POD_UID: "1"}, {"a"}),
         ({"a": [81], "b": [80, 81]}, {POD_UID: "1"}, {"b"}),
         ({"a": [80], "b": [81], "c": [80]}, {POD_UID: "1"}, set()),
-        ({"a": [80], "b": [80]}, {}, set()),
+        ({"a": [80], "b": [80]}, {}, {"b"}),  # Outside Kubernetes, the latest registration has the address.
     ],
 )
 async def test_a_pods_address_leads_to_the_service_that_has_all_its_ports(world, ports, meta, called):

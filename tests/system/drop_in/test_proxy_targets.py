@@ -108,6 +108,9 @@ def test_an_entry_lets_callers_dial_every_instance_directly(server, mesh):
     register_proxy(server, "127.0.3.3", "db", "critical")
     start_transparent_sidecar(mesh, "replica")
     until(lambda: list_addresses(mesh, "replica", "passthrough~db.") == {"127.0.3.1", "127.0.3.2", "127.0.3.3"})
+    server.write_entry("service-defaults", "successor", TransparentProxy={"DialedDirectly": True})
+    register_proxy(server, "127.0.3.3", "successor")
+    until(lambda: list_addresses(mesh, "replica", "passthrough~successor.") == {"127.0.3.3"})
 
 
 def test_direct_calls_and_exposed_paths_have_the_configured_connect_timeouts(server, mesh):
