@@ -28,7 +28,6 @@ from mesh.snapshot.endpoints import (
     direct_ports,
     endpoint_of,
     endpoints_of,
-    exposes_servers,
     failing_endpoints,
     handshake_delay,
     has_failed,
@@ -56,16 +55,13 @@ from model.structs.catalog import (
     ServiceRef,
 )
 from model.structs.catalog_rpc import (
-    DatacenterIndexedCheckServiceNodes,
     DatacentersRequest,
     DCSpecificRequest,
     IndexedCheckServiceNodes,
     IndexedGatewayServices,
-    IndexedNodesWithGateways,
     IndexedPeeredServiceList,
     IndexedServiceList,
     PartitionSpecificRequest,
-    ServiceDumpRequest,
     ServiceSpecificRequest,
 )
 from model.structs.config_rpc import (
@@ -394,7 +390,8 @@ class Endpoints(Dependency[Instances], frozen=True):
 
     `connect`: their endpoints in the mesh, not those of the service itself. `wan`: by the addresses that they have for
     other datacenters. `filter` is the expression of a subset, `only_passing` leaves out instances with warnings, and
-    `port` those without a port of that name. `unproxied` adds the Pods without a proxy.
+    `port` those without a port of that name. `unproxied` adds the Pods without a proxy. `dialed_directly`: the
+    service's entries allow calls to single instances.
     """
 
     method = "Health.ServiceNodes"
@@ -408,6 +405,7 @@ class Endpoints(Dependency[Instances], frozen=True):
     peer: str = ""
     port: str = ""
     unproxied: bool = False
+    dialed_directly: bool = False
 
     def request(self) -> Query:
         return ServiceSpecificRequest(
@@ -430,8 +428,10 @@ class Endpoints(Dependency[Instances], frozen=True):
         assigned = tagged_addresses(
             services, lambda item: gateway_tag if item.kind == ServiceKind.TERMINATING_GATEWAY else VIRTUAL_TAG
         )
+        own = [item for item in services if not _is_linked_gateway(item)]
         # A Kubernetes address in a peer may belong to a different service here.
-        reported = tagged_addresses(services, lambda item: CLUSTER) if not self.peer else set()
+        reported = tagged_addresses(own, lambda item: CLUSTER) if not self.peer else set()
+        dialed = [row for row in rows if row.service and is_dialed_directly(row.service, self.dialed_directly)]
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
         meta = metas[0] if metas else PeeringServiceMeta()
         return Instances(
@@ -442,8 +442,8 @@ class Endpoints(Dependency[Instances], frozen=True):
             handshake_delay=timeout and handshake_delay(services),
             has_grpc_programs=any(map(is_grpc_program, services)),
             places=self._localities(rows),
-            direct=direct_addresses(row for row in rows if row.service and is_dialed_directly(row.service)),
-            direct_indexes=direct_indexes(rows),
+            direct=direct_addresses(dialed),
+            direct_indexes=direct_indexes(dialed),
             pods=pod_addresses(services),
             virtual=tuple(sorted(assigned | reported)),
             given=tuple(sorted(assigned)),
@@ -451,9 +451,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             ports=named_ports(services),
             direct_ports=direct_ports(services),
             pod_ports=pod_ports(services),
-            default_port=next(
-                (tag.port for item in services if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0
-            ),
+            default_port=next((tag.port for item in own if (tag := (item.tagged_addresses or {}).get(CLUSTER))), 0),
             outside=endpoints_of(
                 (row for row in rows if row.service and _is_linked_gateway(row.service)), self.wan, self.only_passing
             ),
@@ -533,51 +531,6 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
         waits = wake_timeout(services), handshake_delay(services)
         has_grpc = any(map(is_grpc_program, filter(None, services)))
         return QueryInstances(reply.service, reply.datacenter, endpoints, reply.namespace, *waits, has_grpc)
-
-
-class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
-    """The healthy gateways of a kind in a datacenter; `wan` as for `Endpoints`."""
-
-    method = "Internal.ServiceDump"
-    is_of_catalog = True
-    kind: str
-    datacenter: str
-    wan: bool = False
-
-    def request(self) -> Query:
-        return ServiceDumpRequest(service_kind=self.kind, use_service_kind=True, datacenter=self.datacenter)
-
-    def extract(self, reply: IndexedNodesWithGateways) -> tuple[Endpoint, ...]:
-        rows = reply.nodes or ()
-        return endpoints_of(rows, self.wan) or endpoints_of(ignore_stopping(rows), self.wan)
-
-
-class RemoteGateways(Part, frozen=True):
-    """A datacenter's healthy mesh gateways by WAN address, and those of them that also expose its servers."""
-
-    datacenter: str
-    all: tuple[Endpoint, ...] = ()
-    to_servers: tuple[Endpoint, ...] = ()
-
-
-class FederatedGateways(Dependency[tuple[RemoteGateways, ...]], frozen=True):
-    """The mesh gateways of every datacenter. The local servers have them without querying remote ones."""
-
-    method = "FederationState.ListMeshGateways"
-    is_optional = True
-    datacenter: str
-
-    def request(self) -> Query:
-        return DCSpecificRequest(datacenter=self.datacenter)
-
-    def extract(self, reply: DatacenterIndexedCheckServiceNodes) -> tuple[RemoteGateways, ...]:
-        result = []
-        for datacenter, rows in sorted((reply.datacenter_nodes or {}).items()):
-            exposing = [row for row in rows or () if exposes_servers(row.service)]
-            result.append(
-                RemoteGateways(datacenter, endpoints_of(rows or (), wan=True), endpoints_of(exposing, wan=True))
-            )
-        return tuple(result)
 
 
 class Entry(Dependency[Any], frozen=True):

@@ -27,8 +27,6 @@ from mesh.snapshot.dependencies import (
     Endpoints,
     Entries,
     Entry,
-    FederatedGateways,
-    Gateways,
     GatewayServices,
     Identity,
     ImportedServices,
@@ -40,6 +38,7 @@ from mesh.snapshot.dependencies import (
 )
 from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT, exposes_servers, is_address
+from mesh.snapshot.mesh_gateways import FederatedGateways, Gateways
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -358,7 +357,7 @@ def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] |
         return
     for datacenter in draft.require(Datacenters()) or ():
         if datacenter != local_datacenter:
-            yield datacenter, draft.require(Gateways(ServiceKind.MESH_GATEWAY, datacenter, wan=True))
+            yield datacenter, draft.instances(Gateways(datacenter, wan=True)).endpoints
 
 
 def _datacenter_chain(datacenter: str, cluster: str) -> FilterChain:
@@ -397,14 +396,18 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     datacenter = draft.datacenter
     domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
-        instances = draft.instances(Endpoints(service.name, datacenter, peer=peer, namespace=service.namespace))
+        dependency = Endpoints(service.name, datacenter, wan=True, peer=peer, namespace=service.namespace)
+        instances = draft.instances(dependency)
         if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
             draft.add_cluster(_remote_cluster(draft, instances.server_name, timeout, service), instances.endpoints)
 
 
 def _subsets(resolver: ServiceResolverConfigEntry | None) -> Iterable[tuple[str, ServiceResolverSubset]]:
-    """Return the service as a whole, and its subsets."""
-    return [("", ServiceResolverSubset()), *sorted((resolver.subsets or {}).items() if resolver is not None else ())]
+    """Return a service's subsets by name. "" is the default, for callers that know no resolver, such as native ones."""
+    if resolver is None:
+        return [("", ServiceResolverSubset())]
+    subsets = resolver.subsets or {}
+    return [("", subsets.get(resolver.default_subset) or ServiceResolverSubset()), *sorted(subsets.items())]
 
 
 def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
@@ -448,10 +451,8 @@ def _list_egresses(
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), address)
         if link.service_kind != "service":  # It has no instances besides.
             return
-    subsets = dict(_subsets(resolver))
     default = resolver.default_subset if resolver is not None else ""
-    subsets[""] = subsets.get(default) or subsets[""]  # For callers that know no resolver, such as native ones.
-    for subset, definition in subsets.items():
+    for subset, definition in _subsets(resolver):
         dependency = Endpoints(
             service.name,
             datacenter,
