@@ -535,7 +535,10 @@ class Agent:
 
     async def _reload(self) -> str:
         async with self._reload_lock:
-            return await config_reload.reload(self)
+            error = await config_reload.reload(self)
+            if error or self.server_role is None:
+                return error
+            return await self.server_role.wait_for_entries()
 
     def apply_config(self, previous: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:
         """Apply the new configuration to the agent's parts; `previous` is the old one."""

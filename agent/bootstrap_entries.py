@@ -38,10 +38,11 @@ async def set_feature_gates(server: Server, gates: Mapping[str, bool]) -> None:
         log.error("cannot set the feature gates of feature_gates.bootstrap: error=%s", error)
 
 
-async def write_entries(server: Server, entries: Iterable[dict[str, Any]]) -> None:
-    """Wait until this server is the leader, then write the entries that the cluster lacks."""
+async def write_entries(server: Server, entries: Iterable[dict[str, Any]]) -> list[str]:
+    """Wait until this server is the leader, then write the entries that the cluster lacks. Returns the errors."""
     await _wait_for_leadership(server)
-    for raw in entries:
+    errors = []
+    for number, raw in enumerate(entries, 1):
         try:
             entry = parse_entry(raw)
             name = getattr(entry, "name", "") or ("global" if kind_of(entry) == EntryKind.PROXY_DEFAULTS else "mesh")
@@ -53,3 +54,5 @@ async def write_entries(server: Server, entries: Iterable[dict[str, Any]]) -> No
                 await server.call("ConfigEntry.Apply", ConfigEntryRequest(op="upsert", entry=entry, token=secret))
         except (WeakError, RpcError) as error:
             log.error("cannot write a configuration entry of config_entries.bootstrap: error=%s", error)
+            errors.append(f"Failed to apply configuration entry {number} of config_entries.bootstrap: {error}")
+    return errors

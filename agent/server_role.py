@@ -31,6 +31,9 @@ from server.server_config import ServerConfig, SnapshotTiming
 
 log = logging.getLogger("lictor.agent")
 
+ENTRIES_TIMEOUT = 10.0
+"""Seconds that a reload waits for the bootstrap entries; a leader that is deposed meanwhile may never write them."""
+
 
 class ServerRole:
     """A server, and the agent's tasks around it."""
@@ -39,7 +42,7 @@ class ServerRole:
         self.server = _create_server(config, data, security, tokens)
         self._tokens = tokens
         self._tasks = tasks
-        self._entry_writer: asyncio.Task[None] | None = None
+        self._entry_writer: asyncio.Task[list[str]] | None = None
 
     def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
         """Return the methods for dataplanes and peers, by name."""
@@ -70,6 +73,16 @@ class ServerRole:
         if config.config_entries != previous.config_entries or self.server.raft.ready_for_reads:
             self._write_entries(config)
 
+    async def wait_for_entries(self) -> str:
+        """On the leader, wait until the bootstrap entries are written. Returns the first error, or ""."""
+        writer = self._entry_writer
+        if writer is None or not self.server.raft.ready_for_reads:
+            return ""
+        await asyncio.wait([writer], timeout=ENTRIES_TIMEOUT)
+        if not writer.done() or writer.cancelled():
+            return ""
+        return next(iter(writer.result()), "")
+
     def start_tasks(self, config: Config) -> None:
         """Start polling the servers, finding the primary datacenter's gateways, and writing the bootstrap entries."""
         observe = partial(AutopilotLoop(self.server).observe_as_follower, self.server.config.node_id)
@@ -91,6 +104,7 @@ class ServerRole:
         self.server.on_leadership_start = partial(self._write_entries, config)
         if self._entry_writer is not None:
             self._entry_writer.cancel()
+            self._entry_writer = None
         if config.config_entries and config.primary_datacenter in ("", config.datacenter):
             task = write_entries(self.server, config.config_entries)
             self._entry_writer = self._tasks.run("writing the configuration entries from the configuration files", task)

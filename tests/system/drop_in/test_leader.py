@@ -123,3 +123,16 @@ def test_an_event_counts_as_a_write(server):
 
     server.until(fire)
     server.reload(limits={})
+
+
+def test_a_reload_of_the_leader_waits_for_its_bootstrap_entries(lab):
+    server = lab.start_server()
+    server.reload(config_entries=SETTINGS["config_entries"])
+    assert server.send("GET", ENTRY).status == 200
+    router = {"kind": "service-router", "name": "plain", "routes": [{"match": {"http": {"path_prefix": "/"}}}]}
+    server.configure(config_entries={"bootstrap": [router]})
+    response = server.send("PUT", "agent/reload")
+    assert response.status == 500
+    assert response.text.startswith("Failed to apply configuration entry")
+    assert 'discovery chain "plain" uses a protocol "tcp"' in response.text
+    server.reload(config_entries={"bootstrap": []})
