@@ -149,6 +149,11 @@ def service_kind(kind: str) -> Topic:
     return "kind", kind
 
 
+def gateway_links(name: ServiceName) -> Topic:
+    """Return the topic of the links from a gateway, or to a service, with a name."""
+    return "gateway-links", name
+
+
 def coordinate(name: NodeName) -> Topic:
     """Return the topic of a node's network coordinates."""
     return "coordinate", name

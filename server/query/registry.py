@@ -32,6 +32,15 @@ ACROSS_NAMESPACES = {
 
 They are repeated after a change there, but go on blocking unless their result has changed.
 """
+COMPARED_WITH_ARGUMENT = {
+    "Catalog.ListNodes": "node_meta_filters",
+    "Catalog.ListServices": "node_meta_filters",
+    "Catalog.NodeServiceList": "merge_central_config",
+    "Catalog.NodeServices": "merge_central_config",
+    "Catalog.ServiceNodes": "merge_central_config",
+    "Health.ServiceNodes": "merge_central_config",
+}
+"""The reads that block until their result has changed if an argument is set: most of what they watch is not in it."""
 SHARED_LISTS = frozenset(("Internal.IntentionUpstreams", "Internal.IntentionUpstreamsDestination"))
 """The reads whose replies share their rows. Even without namespaces, they block until their result has changed."""
 

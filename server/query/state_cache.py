@@ -57,7 +57,7 @@ from server.query.reads import (
     was_restored_recently,
     with_meta,
 )
-from server.query.registry import ACROSS_NAMESPACES, FOLLOW_UPS, READS, SHARED_LISTS
+from server.query.registry import ACROSS_NAMESPACES, COMPARED_WITH_ARGUMENT, FOLLOW_UPS, READS, SHARED_LISTS
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
@@ -229,13 +229,15 @@ class StateQuery:
         """Return a hash of a result without its index, if unrelated changes can raise that; otherwise nothing."""
         if self.method in SHARED_LISTS and isinstance(result, IndexedServiceList):
             return msgspec.structs.replace(result, index=0)  # Faster to compare than to hash.
-        if (
-            self.method not in ACROSS_NAMESPACES
-            or result is None
-            or not self.cache.context.fsm.store.namespaces.enabled
-        ):
+        if not isinstance(result, Meta) or not self._reads_unrelated_rows():
             return b""
         return blake2b(pack(msgspec.structs.replace(result, index=0)), digest_size=16).digest()
+
+    def _reads_unrelated_rows(self) -> bool:
+        if self.method in ACROSS_NAMESPACES:
+            return self.cache.context.fsm.store.namespaces.enabled
+        argument = COMPARED_WITH_ARGUMENT.get(self.method)
+        return argument is not None and bool(getattr(self.args, argument))
 
     def mark_slow(self) -> None:
         """Note that the reply took too long."""

@@ -11,7 +11,7 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD, compose_links, linked_namespaces
 from model.kinds import LINKING_KINDS, EntryKind
-from model.names import SERVERS_SERVICE, EntryKey
+from model.names import SERVERS_SERVICE, EntryKey, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.store import topics
 from model.store.row_keys import (
@@ -49,12 +49,12 @@ class Gateways:
 
     def list_services(self, gateway: ServiceRef, watch: Watch | None = None) -> tuple[list[GatewayService], int]:
         """Return the services behind a gateway, and the index to wait from."""
-        return self._by_gateway.find(gateway), self.index_in(gateway.namespace, watch)
+        _track_links(watch, gateway)
+        return self._by_gateway.find(gateway), self.index_in(gateway.namespace)
 
     def list_gateways(self, service: ServiceRef, watch: Watch | None = None) -> list[GatewayService]:
         """Return the gateways in front of a service."""
-        if watch is not None:
-            watch.track(topics.within(service.namespace, topics.GATEWAY_LINKS))
+        _track_links(watch, service)
         return self._by_service.find(name_in_namespace(service))
 
     def terminating_gateways(self, service: ServiceRef, watch: Watch | None) -> list[ServiceRef]:
@@ -164,7 +164,10 @@ class Gateways:
         return changed
 
     def _mark_changed(self, index: int, links: list[GatewayService]) -> None:
-        for namespace in {end.namespace for row in links for end in (row.gateway, row.service)}:
+        ends = {end for row in links for end in (row.gateway, row.service)}
+        for end in ends:
+            self._journal.touch(*topics.touched_in(end.namespace, topics.gateway_links(ServiceName(end.name))))
+        for namespace in {end.namespace for end in ends}:
             parts = [namespace_prefix(name) + INDEX for name in (namespace, ANY_NAMESPACE)] if namespace else [INDEX]
             self._indexes.set(index, *parts)
             self._journal.touch(*topics.touched_in(namespace, topics.GATEWAY_LINKS))
@@ -225,3 +228,9 @@ class Gateways:
     def _plain_services(self, namespaces: set[Stored]) -> set[ServiceRef]:
         instances = (row for name in namespaces for row in self._catalog.within(name).instances_of_kind("")[0])
         return {ServiceRef(row.service.service, row.service.namespace) for row in instances} - {_SERVERS}
+
+
+def _track_links(watch: Watch | None, end: ServiceRef) -> None:
+    """Track the links of a gateway or service. Other links raise their index, but do not fire the watch."""
+    if watch is not None:
+        watch.track(*topics.tracked_in(end.namespace, topics.gateway_links(ServiceName(end.name))))

@@ -277,9 +277,8 @@ def service_gateways(context: Context, args: ServiceSpecificRequest, watch: Watc
         raise RpcError("Must provide a service name")
     if is_foreign(namespace, authz) and not authz.service_read(args.service_name):
         return IndexedCheckServiceNodes(results_filtered_by_acls=True)
-    seen, total, index = [], 0, 0
+    seen, total, index = [], 0, store.gateways.index_in(namespace)  # A removed link has no index.
     for link in store.gateways.list_gateways(ServiceRef(args.service_name, namespace), watch):
-        index = max(index, link.modify_index)
         if link.gateway_kind == args.service_kind:
             catalog = store.catalog.within(link.gateway.namespace)
             rows, changed = catalog.service_instances(link.gateway.name, watch)
