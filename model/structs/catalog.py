@@ -178,9 +178,9 @@ class PeeringServiceMeta(Wire, frozen=True):
     callers: Annotated[PeeredCallers | None, OMIT, WIRE_OMIT] = None
     decisions: Annotated[PeeredDecisions | None, OMIT, WIRE_OMIT] = None
     ports: Annotated[list[PeeredPort] | None, OMIT, WIRE_OMIT] = None
-    protocol: str = ""
-    sni: list[str] | None = None
-    spiffe_id: list[str] | None = None
+    protocol: Annotated[str, OMIT] = ""
+    sni: Annotated[list[str] | None, OMIT] = None
+    spiffe_id: Annotated[list[str] | None, OMIT] = None
     has_namespaces: Annotated[bool, OMIT, WIRE_OMIT] = False
     namespace_decisions: Annotated[list[PeeredDecisions] | None, OMIT, WIRE_OMIT] = None
 

@@ -109,3 +109,13 @@ def require_check_write(
     else:
         authz.require("node", "write", node)
     require_reserved_id(authz, check, node, service_name)
+
+
+def require_check_deletion(store: Store, authz: Authorizer, check: HealthCheck) -> None:
+    """Raise RpcError unless a token may delete a check in a transaction.
+
+    If the operation names no service, permission for the node is enough, as it is for a deregistration.
+    """
+    node = stored_node_name(store, check.node)
+    if check.service_id or not require_some_write(authz, check.namespace).allowed("node", "write", node):
+        require_check_write(store, authz, check)

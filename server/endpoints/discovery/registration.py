@@ -189,22 +189,21 @@ def _with_type(check: HealthCheck) -> HealthCheck:
 
 
 def check_type(definition: HealthCheckDefinition) -> str:
-    """Return the type of check that a definition describes; "" when it describes none that can run.
+    """Return the type of check that a definition describes, the first of several; "" when it describes none.
 
-    Types that probe something need an interval.
+    Types that probe something need an interval, but a script does not.
     """
-    if definition.interval <= 0:
-        return "ttl" if definition.ttl else "alias" if definition.alias_node or definition.alias_service else ""
+    repeats = definition.interval > 0
     kinds = {
-        "http": definition.http,
-        "tcp": definition.tcp,
-        "udp": definition.udp,
-        "grpc": definition.grpc,
-        "h2ping": definition.h2ping,
-        "os_service": definition.os_service,
-        "docker": definition.docker_container_id and definition.script_args,
-        "script": definition.script_args,
-        "ttl": definition.ttl,
+        "grpc": repeats and definition.grpc,
+        "http": repeats and definition.http,
+        "ttl": definition.ttl > 0,
+        "tcp": repeats and definition.tcp,
+        "udp": repeats and definition.udp,
         "alias": definition.alias_node or definition.alias_service,
+        "docker": repeats and definition.docker_container_id and definition.script_args,
+        "script": definition.script_args,
+        "h2ping": repeats and definition.h2ping,
+        "os_service": repeats and definition.os_service,
     }
     return next((kind for kind, value in kinds.items() if value), "")

@@ -25,6 +25,7 @@ from model.structs.txn import (
     is_write,
 )
 from server.endpoints.discovery.catalog_rights import (
+    require_check_deletion,
     require_check_write,
     require_node_write,
     require_service_write,
@@ -167,7 +168,10 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         require_known_check(context, check)
         if not check.check_id:
             raise RpcError("Must provide check ID (Check.CheckID) or name (Check.Name)")
-        require_check_write(store, authz, check)
+        if op.check.verb in ("set", "cas"):
+            require_check_write(store, authz, check)
+        else:
+            require_check_deletion(store, authz, check)
         return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=check))
     elif op.session is not None:
         session = store.sessions.rows.get(op.session.session.id)
@@ -320,6 +324,8 @@ def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None
     if results is None or authz.allows_all:
         return TxnReadResponse(results=results, errors=failed)
     trees = [op.kv.dir_ent for op in ops if op.kv is not None and op.kv.verb == "get-tree"]
-    hidden = _NO_OPERATION in ops or not all(authz.within(tree.namespace).key_read_below(tree.key) for tree in trees)
+    hidden = any(op is _NO_OPERATION for op in ops) or not all(
+        authz.within(tree.namespace).key_read_below(tree.key) for tree in trees
+    )
     seen = [row for row in results if _can_read_result(row, authz)]
     return TxnReadResponse(results=seen, results_filtered_by_acls=hidden)

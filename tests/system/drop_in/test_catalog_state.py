@@ -218,3 +218,40 @@ def test_a_template_with_an_invalid_expression_is_refused(server, node, text):
 def test_the_prefix_of_a_template_is_its_own_name(server, node):
     server.call("POST", "query", template(node.upper(), "${name.prefix}"))
     assert server.get(f"query/{node}-db/execute")["Service"] == node.upper()
+
+
+def test_permission_for_a_node_lets_a_transaction_delete_the_checks_of_its_services(server, node):
+    register(server, node, Service={"Service": "web"}, Check={"CheckID": "alive", "ServiceID": "web"})
+    token = server.create_token(f'node "{node}" {{ policy = "write" }}')
+    for verb in ("set", "delete"):
+        named = operation("Check", verb, node, CheckID="alive", ServiceID="web", ServiceName="web")
+        assert server.send("PUT", "txn", [named], token).status == 409
+    deletion = operation("Check", "delete", node, CheckID="alive")
+    assert server.send("PUT", "txn", [deletion], server.create_token('node "other" { policy = "write" }')).status == 409
+    server.put("txn", [deletion], token)
+    assert server.get(f"health/node/{node}") == []
+
+
+def test_an_empty_operation_hides_no_results(server):
+    token = server.create_token('key "a" { policy = "read" }')
+    assert not server.put("txn", [{}], token)["ResultsFilteredByACLs"]
+
+
+@pytest.mark.parametrize(
+    ("definition", "kind"),
+    [
+        ({"ScriptArgs": ["true"]}, "script"),
+        ({"TTL": "-1s"}, ""),
+        ({"TCP": "db:1", "TTL": "5s", "Interval": "1s"}, "ttl"),
+        ({"HTTP": "http://web", "GRPC": "web:1", "Interval": "1s"}, "grpc"),
+        ({"H2PING": "web:1", "AliasService": "db", "Interval": "1s"}, "alias"),
+    ],
+)
+def test_a_check_gets_the_type_of_its_definition(server, node, definition, kind):
+    register(server, node, Check={"Name": "alive", "Definition": definition})
+    assert server.get(f"health/node/{node}")[0]["Type"] == kind
+
+
+def test_empty_parts_of_the_metadata_for_peers_are_omitted(server, node):
+    register(server, node, Service={"Service": node, "Connect": {"PeerMeta": {"Protocol": "tcp"}}})
+    assert server.get(f"catalog/service/{node}")[0]["ServiceConnect"] == {"PeerMeta": {"Protocol": "tcp"}}
