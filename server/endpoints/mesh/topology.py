@@ -272,13 +272,9 @@ def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Wa
 @read("Internal.ServiceGateways")
 def service_gateways(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedCheckServiceNodes:
     """Return the instances of the gateways of one kind in front of a service."""
-    store, (namespace, authz) = context.fsm.store, scope(context, args, args.namespace)
-    if not args.service_name:
-        raise RpcError("Must provide a service name")
-    if is_foreign(namespace, authz) and not authz.service_read(args.service_name):
-        return IndexedCheckServiceNodes(results_filtered_by_acls=True)
-    seen, total, index = [], 0, store.gateways.index_in(namespace)  # A removed link has no index.
-    for link in store.gateways.list_gateways(ServiceRef(args.service_name, namespace), watch):
+    store, (service, authz) = context.fsm.store, find_subject(context, args)
+    seen, total, index = [], 0, store.gateways.index_in(service.namespace)  # A removed link has no index.
+    for link in store.gateways.list_gateways(service, watch):
         if link.gateway_kind == args.service_kind:
             catalog = store.catalog.within(link.gateway.namespace)
             rows, changed = catalog.service_instances(link.gateway.name, watch)

@@ -304,7 +304,7 @@ CASES: dict[str, list[Case]] = {
         Case(NOTHING),
         Case(NOTHING, {"use_service_kind": True, "service_kind": "ingress-gateway"}),
     ],
-    "Internal.ServiceGateways": [Case(NOTHING, {"service_name": "veiled", "service_kind": "ingress-gateway"})],
+    "Internal.ServiceGateways": [Case(REFUSED, {"service_name": "veiled", "service_kind": "ingress-gateway"})],
     "Internal.ServiceTopology": [Case(REFUSED, {"service_name": "veiled"})],
     "KVS.Apply": [
         Case(REFUSED, {"op": op, "dir_ent": DirEntry(key="veiled/key", value=b"x", session="{session}")})
