@@ -12,7 +12,7 @@ from mesh.services.idle_sidecars import remove_advice
 from mesh.services.native import is_grpc_program
 from mesh.services.sleep import is_sleeping
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
-from mesh.snapshot.endpoints import endpoints_of, is_reachable, wake_timeout
+from mesh.snapshot.endpoints import endpoints_of, failing_endpoints, is_reachable, wake_timeout
 from model.kinds import (
     CONNECT_PROXY,
     CRITICAL,
@@ -162,7 +162,10 @@ def _check_gateways(target: DiscoveryTarget, cluster: Cluster, datacenter: str, 
             f"Calls to {target.peer or target.datacenter} go through a mesh gateway, and "
             f"{gateway_datacenter} has no healthy one"
         )
-        findings.fault("no-mesh-gateway", text)
+        if failing_endpoints(gateways, bool(datacenter)):
+            findings.hidden("no-mesh-gateway", f"{text}, so they try the critical ones")
+        else:
+            findings.fault("no-mesh-gateway", text)
 
 
 def _explain_absence(

@@ -31,6 +31,7 @@ from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
 from model.go.durations import SECOND
 from model.structs.catalog import ServiceRef, Upstream
+from model.structs.discovery_chain import CompiledDiscoveryChain
 
 
 class Upstreams:
@@ -111,9 +112,8 @@ class Upstreams:
         dependency = with_own_router(self._draft, self._chain_dependency(upstream, settings))
         return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
 
-    def direct_connect_timeout(self, upstream: Upstream) -> float:
-        """Return the seconds that a connection to one instance of a local upstream may take."""
-        chain = self._draft.require(self._draft.local_chain(destination_of(upstream)))
+    def direct_connect_timeout(self, upstream: Upstream, chain: CompiledDiscoveryChain | None) -> float:
+        """Return the seconds that a connection to one instance of an upstream may take; a peer's has no `chain`."""
         targets = (chain.targets or {}).values() if chain is not None else ()
         central = (item.connect_timeout / SECOND for item in targets if item.service_ref == destination_of(upstream))
         return self._settings(upstream).milliseconds("connect_timeout_ms") or next(central, 0) or 5.0

@@ -83,7 +83,7 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
     stat_prefix = naming.upstream_stats(service, draft.datacenter)
     chain = None if upstream.destination_peer else draft.require(draft.local_chain(service))
     tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
-    timeout = Upstreams(draft, trust_domain).direct_connect_timeout(upstream)
+    timeout = Upstreams(draft, trust_domain).direct_connect_timeout(upstream, chain)
 
     def add_cluster(cluster: str, port: str = "", proxy_port: int = 0) -> tuple[WeightedCluster]:
         draft.add_cluster(
