@@ -162,6 +162,14 @@ class CatalogProxies:
             elif not proxy.users:
                 proxy.expiry_timer = asyncio.get_running_loop().call_later(NODE_TTL, self._forget, key)
 
+    async def is_listed(self, node: str, proxy_id: ScopedID) -> bool:
+        """Return whether the catalog has a service with a proxy's ID on a node. Raises RpcError."""
+        request = NodeSpecificRequest(
+            node=node, datacenter=self._datacenter, namespace=proxy_id.namespace, allow_stale=True
+        )
+        reply: IndexedNodeServiceList = await self._caller.call("Catalog.NodeServiceList", request)
+        return any(item.id == proxy_id.id for item in reply.node_services.services or ())
+
     def authorize(self, key: ScopedID, authorizer: Authorizer) -> None:
         """Apply the current permissions of a proxy's token."""
         proxy = self._proxies.get(key)

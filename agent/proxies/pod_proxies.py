@@ -252,7 +252,7 @@ class PodProxiesStream(DeltaXdsStream):
         if self._debounce_timer is not None:
             self._debounce_timer.cancel()
 
-    def _choose_source(self, node: object, namespace: str, token: str, authorizer: Authorizer) -> SnapshotSource:
+    async def _choose_source(self, node: object, namespace: str, token: str, authorizer: Authorizer) -> SnapshotSource:
         return self._pods
 
     async def recheck_token(self) -> None:

@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Protocol
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
 from agent.proxies.snapshot_sources import HostSidecarsSource, SingleProxySource, SnapshotSource
-from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
+from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from agent.proxies.xds_requests import DeltaRequest, Node, format_version, read_namespace
+from agent.services.local_state import LocalState
 from agent.services.namespace_tracker import NamespaceTracker
 from agent.services.proxy_tokens import ProxyTokens
 from eventloop import fairness
@@ -44,6 +45,7 @@ from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
 from model.kinds import PROXY_KINDS
 from model.metrics import METRICS, Metrics
+from model.names import NodeName
 from model.namespaces import Stored, is_valid_name, partition_problem
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
@@ -94,7 +96,7 @@ class XdsServer:
         snapshots: ProxySnapshots,
         tokens: TokenResolver,
         catalogued: CatalogProxies,
-        registered: ProxyRegistry,
+        registered: LocalState,
         fair_share: Callable[[], float] = lambda: math.inf,
         has_namespaces: Callable[[], Awaitable[bool]] = _has_no_namespaces,
         namespaces: NamespaceTracker | None = None,
@@ -351,7 +353,7 @@ class DeltaXdsStream:
                 problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
-            source = self._choose_source(node, namespace, token, self._authorizer)
+            source = await self._choose_source(node, namespace, token, self._authorizer)
             admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
             is_shared = not isinstance(source, SingleProxySource)
             counts_traffic = self._expect_traffic(node.metadata.fields[traffic_sink.KEY].string_value)
@@ -409,14 +411,16 @@ class DeltaXdsStream:
             raise CallError(Code.INVALID_ARGUMENT, "node.metadata.namespace: must be the name of a namespace")
         return namespace
 
-    def _choose_source(self, node: Node, namespace: Stored, token: str, authorizer: Authorizer) -> SnapshotSource:
+    async def _choose_source(self, node: Node, namespace: Stored, token: str, authorizer: Authorizer) -> SnapshotSource:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if self._is_host:
             return HostSidecarsSource(snapshots, self._xds_server.registered, weakly(self._on_change))
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
-        is_remote = bool(host) and not snapshots.is_registered(key)
         pod, catalogued = fields[POD].string_value, self._xds_server.catalogued
+        is_remote = bool(host) and not snapshots.is_registered(key)
+        if host and not is_remote and NodeName(host) != NodeName(self._xds_server.registered.node.node):
+            is_remote = await catalogued.is_listed(host, key)  # IDs are unique only within a node.
         is_foreign = namespace != authorizer.home
         # In another namespace than the token's, the refusal must not depend on which proxies exist.
         if (is_remote or is_foreign) and not authorizer.within(namespace).allowed_some("service", "write"):

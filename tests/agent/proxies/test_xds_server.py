@@ -234,6 +234,19 @@ async def test_an_agentless_proxy_is_served_from_the_catalog(agent: Agent) -> No
     await caller.close()
 
 
+async def test_the_node_of_an_envoy_decides_between_proxies_with_one_id(agent: Agent) -> None:
+    """An outdated name of the agent's own node, as in an old bootstrap file, still leads to the agent's proxy."""
+    proxy = {"DestinationServiceName": "web", "Upstreams": [{"DestinationName": "db", "LocalBindPort": 9191}]}
+    service = {"Kind": "connect-proxy", "Service": "web-sidecar-proxy", "Port": 20000, "Proxy": proxy}
+    agent.json("PUT", f"/v1/catalog/register?token={ROOT}", {"Node": "twin", "Address": "10.1.2.1", "Service": service})
+    own = agent.json("GET", f"/v1/agent/self?token={ROOT}")["Config"]["NodeName"]
+    for node, has_upstream in (("twin", True), (own, False), ("renamed", False)):
+        caller = Caller(agent, ROOT, "web-sidecar-proxy", node=node)
+        names = [one.name for one in (await caller.ask(CLUSTER)).resources]
+        assert any(name.startswith("db.") for name in names) is has_upstream, node
+        await caller.close()
+
+
 async def test_a_dataplane_gets_names_to_resolve_only_when_enabled(agent: Agent) -> None:
     upstreams = [{"DestinationName": "web", "LocalBindPort": 9191}]
     in_catalog(agent, 8080, node="worker-names", Mode="transparent", Upstreams=upstreams)
@@ -358,7 +371,7 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
     async def authorizer(_: str) -> object:
         return ALLOW_ALL
 
-    def choose(*_: object) -> SimpleNamespace:
+    async def choose(*_: object) -> SimpleNamespace:
         now[0] += fairness.TIME_SLICE * 0.4
         opened[0] += 1
         return SimpleNamespace(close=lambda: None, version=0)
