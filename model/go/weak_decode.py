@@ -217,6 +217,8 @@ def _decode_scalar(kind: Any, item: Any, path: str) -> Any:
         return _decode_bool(item, path)
     if kind is float:
         return _decode_float(item, path)
+    if kind is bytes and isinstance(item, str) and "-----BEGIN" in item:  # Consul takes a string as its bytes.
+        return item.encode(errors="replace")
     if kind is bytes and isinstance(item, str):  # In base64 as in JSON, so that entries survive a round trip.
         try:
             return decode_base64(item)

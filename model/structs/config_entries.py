@@ -198,7 +198,7 @@ class MeshHTTPConfig(Wire, frozen=True):
 class PeeringMeshConfig(Wire, frozen=True):
     """Whether peering traffic goes through mesh gateways."""
 
-    peer_through_mesh_gateways: Annotated[bool, OMIT] = False
+    peer_through_mesh_gateways: bool = False
 
 
 class TransparentProxyMeshConfig(Wire, frozen=True):

@@ -1,5 +1,6 @@
 """Which entries are accepted and how they are stored, the case of their names, and the chains that they compile to."""
 
+import base64
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -189,3 +190,17 @@ def test_a_log_format_with_text_after_it_is_refused(server):
     logs = {"Enabled": True, "JSONFormat": '{"code": "%RESPONSE_CODE%"}}'}
     response = server.send("PUT", "config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
     assert (response.status, "invalid access log json" in response.text) == (500, True)
+
+
+def test_inline_bytes_may_be_plain_pem(server):
+    pem = "-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n"
+    cluster = {"TLSCertificates": {"TrustedCA": {"InlineBytes": pem}}}
+    remote = {"URI": f"https://{server.address('http')}/keys", "JWKSCluster": cluster}
+    server.write_entry("jwt-provider", "plain-pem", JSONWebKeySet={"Remote": remote})
+    stored = server.get("config/jwt-provider/plain-pem")["JSONWebKeySet"]["Remote"]["JWKSCluster"]
+    assert base64.b64decode(stored["TLSCertificates"]["TrustedCA"]["InlineBytes"]).decode() == pem
+
+
+def test_peering_through_gateways_is_shown_while_it_is_off(server):
+    server.put("config", {"Kind": "mesh", "Peering": {}})
+    assert server.get("config/mesh/mesh")["Peering"] == {"PeerThroughMeshGateways": False}
