@@ -18,7 +18,6 @@ class Feature(NamedTuple):
     """Whether Consul works that way, so that taking over from its servers enables it."""
 
 
-EXACT_CLAIMS: Final = "exact-jwt-claims"
 FULL_EXPORTS: Final = "peering-full-exports"
 IMPORTS_FOR_WRITERS: Final = "peering-imports-for-writers"
 INHERIT_EXPOSED_PATHS: Final = "inherit-exposed-paths"
@@ -28,16 +27,10 @@ NARROW_EXTENSIONS: Final = "narrow-extensions"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 SHARED_EXPORTS: Final = "peering-shared-exports"
+STRICT_INTENTIONS: Final = "strict-intentions"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
-    ),
-    EXACT_CLAIMS: Feature(
-        "Intentions allow a JWT only if its provider has an issuer, and its claims are strings",
-        "mesh",
-        is_default=False,
-        is_default_when_new=True,
-        is_as_in_consul=True,
     ),
     INHERIT_EXPOSED_PATHS: Feature(
         "A proxy that exposes only checks, or only paths, inherits the other from its defaults",
@@ -59,7 +52,7 @@ FEATURES: Final = {
         is_default=False,
     ),
     NARROW_EXTENSIONS: Feature(
-        "Gateways inherit none of Consul's extensions, and Wasm needs the exact protocol of its service",
+        "Consul's extensions apply to the same proxies and calls as in Consul",
         "mesh",
         is_default=False,
         is_default_when_new=True,
@@ -89,6 +82,13 @@ FEATURES: Final = {
         is_default=False,
         is_default_when_new=True,
     ),
+    STRICT_INTENTIONS: Feature(
+        "Envoys admit no token or caller by intentions that Consul's would refuse",
+        "mesh",
+        is_default=False,
+        is_default_when_new=True,
+        is_as_in_consul=True,
+    ),
 }
-GATES_OF_PROXIES: Final = (EXACT_CLAIMS, NARROW_EXTENSIONS)
+GATES_OF_PROXIES: Final = (STRICT_INTENTIONS, NARROW_EXTENSIONS)
 """The gates that only proxies obey, and that count as enabled as long as a server of Consul leads."""

@@ -18,7 +18,7 @@ from mesh.policies.formulas import Formula, Term, all_of
 from mesh.policies.rules import rules_of, with_early_denials
 from mesh.requests import JwtRequirement
 from mesh.snapshot.draft import request_normalization
-from model.feature_gates import EXACT_CLAIMS
+from model.feature_gates import STRICT_INTENTIONS
 from model.kinds import EntryKind
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
@@ -111,7 +111,7 @@ def _report_early_denial(call: Call, rule: Rule, intentions: Sequence[Intention]
     if first is not None and first.action == "deny":
         text = (
             f"{_name_intention(first)} has a lower precedence, but Envoys deny the call by it "
-            f"while the feature gate {EXACT_CLAIMS} is enabled"
+            f"while the feature gate {STRICT_INTENTIONS} is enabled"
         )
         findings.add(Level.HIDDEN, "denial-comes-first", text, **call.placeholders())
 

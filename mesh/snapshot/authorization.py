@@ -16,7 +16,7 @@ from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
-from model.feature_gates import EXACT_CLAIMS
+from model.feature_gates import STRICT_INTENTIONS
 from model.go.json import to_json
 from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind, ServiceKind
@@ -39,7 +39,7 @@ def compose_authorization(
     rules, has_namespaces, entries, audit_rules = draft.rules(workload or Workload(service, namespace))
     provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
-    if provider_names and not draft.has_gate(EXACT_CLAIMS, if_unknown=True):
+    if provider_names and not draft.has_gate(STRICT_INTENTIONS, if_unknown=True):
         rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
     if draft.registration.default_allow and draft.registration.reads_http:
         rules, audit_rules = _deny_early(draft, rules), audit_rules and _deny_early(draft, audit_rules)
@@ -67,7 +67,7 @@ def compose_authorization(
 def _deny_early(draft: Draft, rules: tuple[Rule, ...]) -> tuple[Rule, ...]:
     """Return the rules in the order in which Consul's Envoys apply them where the default allows."""
     ordered = with_early_denials(rules)
-    return ordered if ordered != rules and draft.has_gate(EXACT_CLAIMS, if_unknown=True) else rules
+    return ordered if ordered != rules and draft.has_gate(STRICT_INTENTIONS, if_unknown=True) else rules
 
 
 def compose_policies(
@@ -172,7 +172,7 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
     if problem := provider_problem(entry):
         draft.add_problem(f"the jwt-provider {name} verifies no token: {problem}")
         return JwtProvider(name, "")
-    if not entry.issuer and draft.has_gate(EXACT_CLAIMS, if_unknown=True):
+    if not entry.issuer and draft.has_gate(STRICT_INTENTIONS, if_unknown=True):
         draft.add_problem(f"the jwt-provider {name} has no Issuer, which an intention needs to allow its tokens")
     keys = entry.json_web_key_set.remote if entry.json_web_key_set is not None else None
     tls = keys.jwks_cluster.tls_certificates if keys is not None and keys.jwks_cluster is not None else None

@@ -466,6 +466,16 @@ FAULTS = {
     ),
     "no gateway here": Fault(lambda w: away(w, "local"), "no-mesh-gateway", text="dc1 has no healthy one"),
     "no gateway there": Fault(lambda w: away(w, "remote"), "no-mesh-gateway", text="dc2 has no healthy one"),
+    "only a critical gateway": Fault(
+        both(
+            lambda w: away(w, "local"),
+            lambda w: w.register(NodeService(id="edge", service="edge", kind="mesh-gateway", port=8443), "edge"),
+            lambda w: w.check("edge", "listening"),
+        ),
+        "no-mesh-gateway",
+        "unknown",
+        "they try the critical ones",
+    ),
     "nobody in the other datacenter": Fault(
         lambda w: redirect(w, Datacenter="dc2"), "destination-unknown", text="in dc2"
     ),

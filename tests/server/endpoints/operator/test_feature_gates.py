@@ -9,7 +9,6 @@ from model.commands import FROM_CONSUL
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import (
-    EXACT_CLAIMS,
     FEATURES,
     FULL_EXPORTS,
     IMPORTS_FOR_WRITERS,
@@ -20,6 +19,7 @@ from model.feature_gates import (
     PEERED_PORTS,
     RESTRICT_PROXY_CODE,
     SHARED_EXPORTS,
+    STRICT_INTENTIONS,
 )
 from model.structs.operator import FeatureGate
 from server.endpoints.operator.feature_gates import is_enabled, set_consuls_defaults
@@ -40,7 +40,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
     assert [row.name for row in gates if not row.effective_enabled] == [
-        EXACT_CLAIMS,
+        STRICT_INTENTIONS,
         INHERIT_EXPOSED_PATHS,
         LOCALIZED_DNS,
         NAMESPACES,
@@ -128,7 +128,7 @@ async def test_only_a_takeover_from_consul_enables_the_features_that_consul_has(
     await set_consuls_defaults(server)
     assert not server.fsm.last_type_byte & FROM_CONSUL
     assert await list_enabled() - before == {
-        *(EXACT_CLAIMS, NARROW_EXTENSIONS, INHERIT_EXPOSED_PATHS),
+        *(STRICT_INTENTIONS, NARROW_EXTENSIONS, INHERIT_EXPOSED_PATHS),
         *(FULL_EXPORTS, IMPORTS_FOR_WRITERS),
     }
 
@@ -136,7 +136,7 @@ async def test_only_a_takeover_from_consul_enables_the_features_that_consul_has(
 async def test_proxies_work_as_in_consul_while_its_server_leads() -> None:
     server = FakeServer()
     server.fsm.last_type_byte = FROM_CONSUL
-    assert {EXACT_CLAIMS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
+    assert {STRICT_INTENTIONS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
 
 
 @pytest.mark.parametrize(
