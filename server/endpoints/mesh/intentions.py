@@ -130,6 +130,8 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
     """Return the intentions whose destination is in a namespace, or all."""
     namespace, authz = scope(context, args, args.namespace, may_be_any=True)
     entries, index = context.fsm.store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch, namespace)
+    if args.legacy:  # A new secondary datacenter of Consul ignores all intentions until this list is empty.
+        entries = []
     return Selection(
         authz,
         logic.intentions_of(hide_audited(entries, args.knows_audit)),

@@ -95,3 +95,14 @@ def test_a_client_of_consul_reads_the_routes_of_a_gateway(datacenter, tmp_path):
         server.until(lambda: server.get(path)["Services"])
         assert client.get(path)["Listeners"][0]["Routes"][0]["Name"] == "db"
         assert len(client.get(path.replace("/edge", ""))) == 1
+
+
+def test_a_new_secondary_datacenter_of_consul_enforces_intentions(tmp_path):
+    consul = need_consul()
+    with Lab(LICTOR, tmp_path) as lab:
+        primary = lab.start_server(primary_datacenter="dc1")
+        primary.write_entry("service-intentions", "db", Sources=[{"Name": "web", "Action": "deny"}])
+        lab.program = consul
+        settings = {"primary_datacenter": "dc1", "retry_join_wan": [primary.address("serf_wan")]}
+        secondary = lab.start_server(datacenter="dc2", **settings)
+        secondary.until(lambda: not secondary.get("connect/intentions/check?source=web&destination=db")["Allowed"])

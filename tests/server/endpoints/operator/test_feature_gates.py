@@ -40,7 +40,6 @@ async def test_features_have_defaults_until_they_are_set() -> None:
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
     assert [row.name for row in gates if not row.effective_enabled] == [
-        STRICT_INTENTIONS,
         INHERIT_EXPOSED_PATHS,
         LOCALIZED_DNS,
         NAMESPACES,
@@ -49,6 +48,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
         IMPORTS_FOR_WRITERS,
         SHARED_EXPORTS,
         RESTRICT_PROXY_CODE,
+        STRICT_INTENTIONS,
     ]
     assert (gates[0].source, gates[0].reason, gates[0].policy_index) == ("registry-default", "default-enabled", 0)
     changed = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
