@@ -170,7 +170,8 @@ def find_node(store: Store, node_id: str, name: str) -> Node:
 
 def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str, namespace: Stored) -> NodeService:
     """Return a proxy of a node, with the central defaults filled in. Raises CallError, including for a hidden one."""
-    instance = store.catalog.within(namespace).instance(node.node, proxy_id)
+    tables = store.catalog.within(namespace)
+    instance = tables.instance(node.node, tables.spell_service_id(node.node, proxy_id))
     if instance is None or not authz.service_read(instance.service.service):
         raise CallError(Code.NOT_FOUND, "Service not found")
     return with_central_defaults(store, authz, instance.service, None)
