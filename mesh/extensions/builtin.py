@@ -44,12 +44,21 @@ class WasmLocal(Wire, frozen=True):
     filename: str = ""
 
 
+class _Timeout(Wire, frozen=True):
+    timeout: ReadableDuration = 0
+
+
 class WasmHttpUri(Wire, frozen=True):
     """The URI of remote code, which is fetched through a service of the mesh."""
 
     service: ServiceRef = ServiceRef()
-    timeout: ReadableDuration = 0
+    timeout: Any = ""
+    """It stays undecoded, since it may be invalid beside local code."""
     uri: str = ""
+
+    def decode_timeout(self) -> int:
+        """Return the timeout in nanoseconds; 0 without one. Raises WeakError."""
+        return decode_ignoring_unknown(_Timeout, {"Timeout": self.timeout or 0}).timeout
 
 
 class WasmRetryPolicy(Wire, frozen=True):
@@ -148,6 +157,7 @@ def _code_problems(code: WasmCode) -> list[str]:
         result.append("SHA256 checksum is required for Remote data sources")
     if _INVALID_URI.search(remote.http_uri.uri):
         result.append(f'invalid HttpURI.URI: "{remote.http_uri.uri[:200]}" is not a URL')
+    remote.http_uri.decode_timeout()
     if remote.retry_policy.num_retries < 0:
         result.append("RetryPolicy.NumRetries must be greater than or equal to 0")
     back_off = remote.retry_policy.back_off

@@ -346,7 +346,7 @@ def _plugin(arguments: Wasm, cluster: str) -> Message:
 def _remote_code(remote: WasmRemote, cluster: str) -> dict[str, Any]:
     if not cluster:
         raise ValueError(f'"{remote.http_uri.service.name}" is not among the upstreams of the proxy')
-    timeout = duration((max(remote.http_uri.timeout, 0) or SECOND) / SECOND)
+    timeout = duration((max(remote.http_uri.decode_timeout(), 0) or SECOND) / SECOND)
     code: dict[str, Any] = {
         "http_uri": {"uri": remote.http_uri.uri, "cluster": cluster, "timeout": timeout},
         "sha256": remote.sha256,

@@ -214,3 +214,14 @@ def test_where_the_default_allows_a_callers_denial_for_all_services_holds(lab):
         until(lambda: ask(port)[0] == 200)
         server.write_entry("service-intentions", "*", Sources=[{"Name": "shop", "Action": "deny"}])
         until(lambda: ask(port)[0] == 403)
+
+
+@pytest.mark.parametrize(("timeout", "is_valid"), [("1d", False), ("", True), ("2s", True)])
+def test_the_timeout_of_wasm_code_is_validated_only_if_it_is_remote(server, timeout, is_valid):
+    def accepts(**code):
+        plugin = {"VmConfig": {"Code": code}}
+        return is_accepted(server, "builtin/wasm", Protocol="http", ListenerType="inbound", PluginConfig=plugin)
+
+    uri = {"Service": {"Name": "files"}, "URI": "https://files/a.wasm", "Timeout": timeout}
+    assert accepts(Remote={"HttpURI": uri, "SHA256": "0" * 64}) == is_valid
+    assert accepts(Local={"Filename": "a.wasm"}, Remote={"HttpURI": {"Timeout": timeout}})
