@@ -54,7 +54,7 @@ def login_request(settings: VaultSettings, contents: Mapping[str, str]) -> Vault
     """Return the request for a token; `contents` are those of the files. Raises RpcError naming a parameter."""
     method = settings.auth_method
     named = _FILES.get(method.type, {})
-    body: dict[str, Any] = {key: value for key, value in (method.params or {}).items() if key not in named}
+    body: dict[str, Any] = {key: _as_written(value) for key, value in (method.params or {}).items() if key not in named}
     for name, content in contents.items():
         value = content.strip()
         if name == "secret_id" and not value:  # A role may need none.
@@ -68,7 +68,12 @@ def login_request(settings: VaultSettings, contents: Mapping[str, str]) -> Vault
     for name in _REQUIRED.get(method.type, ()):
         if not body.get(name):
             raise RpcError(f"AuthMethod.Params: the auth method {method.type} needs {name}")
-    path = f"auth/{method.mount_path}/login"
+    path = f"auth/{quote(method.mount_path)}/login"
     if method.type in _IN_PATH:
         path += "/" + quote(str(body.pop(_IN_PATH[method.type])), safe="")
     return VaultRequest("POST", path, body, settings.namespace)
+
+
+def _as_written(value: Any) -> Any:
+    """Return a whole number as an integer, because Vault would take the password 1234.0 for that text."""
+    return int(value) if isinstance(value, float) and value.is_integer() else value

@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -51,11 +52,11 @@ class Engine(NamedTuple):
 
     def request(self, method: str, path: str, body: dict[str, Any] | None = None) -> VaultRequest:
         """Return a request to the engine itself."""
-        return VaultRequest(method, f"{self.path}/{path}", body, self.namespace)
+        return VaultRequest(method, f"{quote(self.path)}/{path}", body, self.namespace)
 
     def mount_request(self, method: str, path: str = "", body: dict[str, Any] | None = None) -> VaultRequest:
         """Return a request about its mount."""
-        return VaultRequest(method, f"sys/mounts/{self.path}{path}", body, self.namespace)
+        return VaultRequest(method, f"sys/mounts/{quote(self.path)}{path}", body, self.namespace)
 
 
 class Pki:

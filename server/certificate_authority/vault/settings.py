@@ -1,6 +1,5 @@
 """The settings of the provider `vault`, under the names that Consul's documentation gives them."""
 
-import re
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -11,8 +10,6 @@ from model.errors import RpcError
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from server.acl.login.http_request import find_url_problem
 
-_PATH = re.compile(r"[A-Za-z0-9_.~@=+:-]+(/[A-Za-z0-9_.~@=+:-]+)*")
-"""Mount paths that need no quoting."""
 _VARIABLES = (
     {"namespace": "VAULT_NAMESPACE"},
     {"ca_file": "VAULT_CACERT", "ca_path": "VAULT_CAPATH"},
@@ -70,12 +67,12 @@ def read_settings(config: dict[str, Any] | None) -> VaultSettings:
     if not settings.intermediate_pki_path.strip("/"):
         raise RpcError("must provide a valid path for the intermediate PKI backend")
     paths = {
-        "RootPKIPath": settings.root_pki_path.strip("/"),
-        "IntermediatePKIPath": settings.intermediate_pki_path.strip("/"),
-        "AuthMethod.MountPath": (method.mount_path or method.type or "token").strip("/").removeprefix("auth/"),
+        "RootPKIPath": _clean_path(settings.root_pki_path),
+        "IntermediatePKIPath": _clean_path(settings.intermediate_pki_path),
+        "AuthMethod.MountPath": _clean_path(method.mount_path or method.type or "token").removeprefix("auth/"),
     }
     for name, path in paths.items():
-        if not _PATH.fullmatch(path) or {".", ".."} & set(path.split("/")):
+        if not path or not path.isprintable() or {".", ".."} & set(path.split("/")):
             raise RpcError(f"{name} is not the path of a mount: {path!r}")
     for name, value in (("Address", settings.address), ("Token", settings.token), ("Namespace", settings.namespace)):
         if not value.isprintable() or not value.isascii():
@@ -93,6 +90,10 @@ def read_settings(config: dict[str, Any] | None) -> VaultSettings:
         intermediate_pki_path=paths["IntermediatePKIPath"],
         auth_method=msgspec.structs.replace(method, mount_path=paths["AuthMethod.MountPath"]),
     )
+
+
+def _clean_path(path: str) -> str:
+    return "/".join(part for part in path.split("/") if part)
 
 
 def with_environment(settings: VaultSettings, env: Mapping[str, str]) -> VaultSettings:

@@ -158,3 +158,25 @@ def test_the_engine_of_the_root_issues_no_leaves(lictor_only, lab, server, vault
     use(server, vault, root, new_path())
     assert "must be different mounts" in configure(server, vault, root, root).text
     assert "would lose its key" in configure(start_secondary(lab, server, "dc4"), vault, root, root).text
+
+
+@pytest.mark.parametrize("suffix", [" (1)", "ä", "//x", "%41"])
+def test_the_path_of_a_mount_may_have_any_printable_characters(server, vault, suffix):
+    intermediate = new_path() + suffix
+    use(server, vault, mount_root(vault), intermediate)
+    assert issue(server)
+    assert intermediate.replace("//", "/") + "/" in vault.ask("GET", "sys/mounts")["data"]
+
+
+def test_a_password_may_be_a_number(lab, vault):
+    vault.ask("PUT", "sys/policies/acl/all", {"policy": 'path "*" { capabilities = ["create", "read", "update"] }'})
+    path = new_path()
+    vault.ask("POST", f"sys/auth/{path}", {"type": "userpass"})
+    vault.ask("POST", f"auth/{path}/users/mesh", {"password": "1234", "token_policies": "all"})
+    server = lab.start_server()
+    server.until(lambda: find_root(server))
+    settings = {"Address": vault.address, "CAFile": str(vault.ca_file), "RootPKIPath": mount_root(vault)}
+    method = {"Type": "userpass", "MountPath": path, "Params": {"username": "mesh", "password": 1234}}
+    settings |= {"IntermediatePKIPath": new_path(), "AuthMethod": method}
+    server.put(CONFIGURATION, {"Provider": "vault", "Config": settings})
+    assert issue(server)

@@ -43,7 +43,7 @@ def test_settings_are_read_in_any_spelling() -> None:
         (without("RootPKIPath"), "must provide a valid path to a root PKI backend"),
         (without("IntermediatePKIPath"), "must provide a valid path for the intermediate PKI backend"),
         (without(RootPKIPath="a/../sys"), "RootPKIPath is not the path of a mount"),
-        (without(RootPKIPath="a?b"), "RootPKIPath is not the path of a mount"),
+        (without(RootPKIPath="a\nb"), "RootPKIPath is not the path of a mount"),
         (without("Address"), "Address is invalid: it is required"),
         (without(Address="vault:8200"), "Address is invalid: unsupported protocol scheme"),
         (without(Address="http://u:p@vault"), "Address is invalid: it has a user"),
