@@ -147,7 +147,11 @@ def translate_snapshot(
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     authorizations += [item for item in map(custom_authorization, snapshot.listeners) if item and item.providers]
     providers = {item for authorization in authorizations for item in authorization.providers}
-    issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
+    providers.update(*(table.providers for table in snapshot.routes))
+    order = [name for authorization in authorizations for name in authorization.provider_order]
+    issuers = sorted(
+        providers, key=lambda item: (order.index(item.name) if item.name in order else len(order), item.name)
+    )
     clusters = (*snapshot.clusters, *extension_clusters(selected), *key_clusters(issuers))
     if admin is not None:
         clusters = tuple(guard_cluster(cluster, admin, problem) for cluster in clusters)

@@ -4,14 +4,11 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.explain.findings import Findings
 from mesh.snapshot.calls.limits import UNLIMITED
 from mesh.snapshot.draft import replaces_other_mesh
-from mesh.snapshot.traffic import route_timeout
+from mesh.snapshot.traffic import DEFAULT_TIMEOUT, route_timeout
 from model.go.durations import SECOND, format_duration
 from model.structs.catalog import NodeService
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceRouteDestination
-
-DEFAULT_TIMEOUT = 15.0
-"""Seconds for which Envoy waits for a response unless it is configured otherwise."""
 
 
 def report_route_timeouts(

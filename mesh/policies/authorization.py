@@ -117,6 +117,8 @@ class Authorization(Part, frozen=True):
     space_delimited_claims: tuple[str, ...] = ()
     default_action: str = ""
     foreign: bool = False
+    provider_order: tuple[str, ...] = ()
+    """The providers that see a token before the others. The first one that accepts it may remove it."""
     audit_rules: tuple[Rule, ...] | None = None
     """What the `rules` would be if the intentions in audit mode were enforced; None without such intentions."""
     federated: tuple[str, ...] = ()

@@ -37,8 +37,9 @@ def compose_authorization(
     """
     workload = workload_of(draft.service)
     rules, has_namespaces, entries, audit_rules = draft.rules(workload or Workload(service, namespace))
-    provider_names = {name for rule in rules for name in _provider_names(rule)}
-    providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
+    provider_names = tuple(dict.fromkeys(name for rule in rules for name in _provider_names(rule)))
+    providers = tuple(compose_provider(draft, name) for name in sorted({*provider_names, *validated}))
+    is_ordered = len(provider_names) > 1 and draft.has_gate(STRICT_INTENTIONS, if_unknown=True)
     if provider_names and not draft.has_gate(STRICT_INTENTIONS, if_unknown=True):
         rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
     if draft.registration.default_allow and draft.registration.reads_http:
@@ -56,6 +57,7 @@ def compose_authorization(
         validates=bool(validated),
         namespace=namespace,
         has_namespaces=has_namespaces,
+        provider_order=provider_names if is_ordered else (),
         audit_rules=audit_rules,
         relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in bundles if not bundle.roots),
         further_ports_only=tuple(peer.peer for peer in peers if peer.further_ports_only),
@@ -155,13 +157,13 @@ def _resolve_ports(permission: Permission, number: int) -> Permission | None:
 
 
 def _provider_names(rule: Rule) -> Iterator[str]:
-    """Yield the providers whose tokens a rule depends on."""
-    yield from (requirement.provider for requirement in rule.jwt)
+    """Yield the providers whose tokens a rule depends on, in the order in which Consul tries them."""
     for permission in rule.permissions:
         yield from (requirement.provider for requirement in permission.jwt)
         for computed in filter(None, map(parse_header, permission.match.headers)):
             if isinstance(computed.condition, Claim):
                 yield computed.condition.provider
+    yield from (requirement.provider for requirement in rule.jwt)
 
 
 def compose_provider(draft: Draft, name: str) -> JwtProvider:

@@ -86,6 +86,8 @@ from model.structs.routing import (
     HashPolicy as HashPolicyConfig,
 )
 
+DEFAULT_TIMEOUT = 15.0
+"""Seconds for which Envoy waits for a response unless it is configured otherwise."""
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
 RELAY_CERTIFICATE = "gateway-identity"
@@ -673,6 +675,10 @@ def route_timeout(
     service_timeouts = [item.resolver.request_timeout for item in targets if item.resolver is not None]
     no_limit = next((timeout for timeout in service_timeouts if timeout < 0), 0)
     timeout = timeout_seconds(destination.request_timeout or no_limit or max(service_timeouts, default=0))
+    shares = (nodes[split.next_node].resolver for split in node.splits or () if split.weight)
+    has_default = not destination.request_timeout and any(item and not item.request_timeout for item in shares)
+    if has_default and timeout and timeout < DEFAULT_TIMEOUT:
+        timeout = None  # A shorter timeout of one service must not end the requests to another.
     return 0 if timeout is None and _leads_to_declared(nodes, next_key) else timeout
 
 

@@ -3,6 +3,7 @@
 import json
 import socket
 import subprocess
+import time
 import uuid
 
 import pytest
@@ -36,7 +37,7 @@ def mesh(server):
 @pytest.fixture(scope="module")
 def ports(mesh):
     """The upstreams of `web`."""
-    names = ("vault", "checked", "raw", "split", "traced", "permissive")
+    names = ("vault", "checked", "raw", "split", "traced", "permissive", "ordered", "shared")
     ports = dict(zip(names, free_ports(len(names)), strict=True))
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
     mesh.service("web", proxy={"Upstreams": upstreams})
@@ -83,6 +84,35 @@ def test_a_request_without_the_token_of_a_permission_gets_no_later_allowance(ser
     until(lambda: statuses() == [200, 403, 200, 403])
     permit(server, "vault", for_role("deny", "guest"), others)
     until(lambda: statuses() == [200, 403, 403, 403])
+
+
+def test_the_first_provider_that_the_intentions_name_takes_a_token(server, mesh, ports):
+    provider, sign = issuer("all")
+    server.put("config", provider)
+    server.put("config", provider | {"Name": "root", "Audiences": ["admins"]})
+    mesh.service("ordered")
+    admins, users = (
+        {"Action": "allow", "HTTP": {"PathPrefix": f"/{name}"}, "JWT": {"Providers": [{"Name": name}]}}
+        for name in ("root", "all")
+    )
+
+    def statuses():
+        return [ask(ports["ordered"], path, authorization=sign(aud="admins"))[0] for path in ("/root", "/all")]
+
+    permit(server, "ordered", admins, users)
+    until(lambda: statuses() == [200, 403])
+    permit(server, "ordered", users, admins)
+    until(lambda: statuses() == [403, 200])
+
+
+def test_the_timeout_of_one_service_of_a_splitter_spares_the_others(server, mesh, ports):
+    server.write_entry("service-resolver", "quick", RequestTimeout="50ms")
+    server.write_entry(
+        "service-splitter", "shared", Splits=[{"Weight": 1, "Service": "quick"}, {"Weight": 99, "Service": "slow"}]
+    )
+    with serve(lambda request: time.sleep(0.5) or 200) as service:
+        mesh.service("slow", port=service.server_port)
+        until(lambda: ask(ports["shared"])[0] == 200)
 
 
 def test_an_authorization_service_sees_only_what_intentions_allow(server, mesh, ports):
