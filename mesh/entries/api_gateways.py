@@ -11,7 +11,7 @@ import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.direct_responses import (
@@ -66,6 +66,7 @@ _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
 _PATH_KINDS = ("exact", "prefix", "regex", "below")
 _PEM_MARKER = re.compile(r"-----(BEGIN|END) [A-Z ]+-----")
+_CURVES = (ec.SECP224R1, ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 
 
 def _require_name(name: str) -> None:
@@ -393,9 +394,14 @@ def _condition_problem(condition: HTTPHeaderMatch | HTTPQueryMatch, kinds: Seque
     )
 
 
+def remove_blank_lines(pem: str) -> str:
+    """Return PEM text without blank lines, since Envoy takes the lines before one for a block's headers."""
+    return "".join(line for line in pem.splitlines(keepends=True) if line.strip())
+
+
 def _find_pem_block(text: str, label: str) -> bytes:
     """Return the first block of a kind, or nothing. Envoy reads it only if its markers have lines of their own."""
-    lines = [line.rstrip() for line in text.split("\n")]
+    lines = [line.rstrip() for line in remove_blank_lines(text).split("\n")]
     markers = [number for number, line in enumerate(lines) if line.startswith("-----") and f" {label}-----" in line]
     if len(markers) < 2 or not all(_PEM_MARKER.fullmatch(lines[number]) for number in markers[:2]):
         return b""
@@ -404,7 +410,13 @@ def _find_pem_block(text: str, label: str) -> bytes:
 
 def _load_private_key(pem: bytes) -> Any:
     """Read a key without testing RSA's primes, which takes 0.1 s or more, several times in each compilation."""
-    key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
+    try:
+        key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
+    except ValueError:  # Go and Envoy also read PKCS #8 under the label of an elliptic curve's key.
+        relabelled = pem.replace(b" EC PRIVATE KEY", b" PRIVATE KEY")
+        key = serialization.load_pem_private_key(relabelled, None, unsafe_skip_rsa_key_validation=True)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise
     if isinstance(key, rsa.RSAPrivateKey) and not _is_consistent(key.private_numbers()):
         return serialization.load_pem_private_key(pem, None)  # It is damaged, or has more than two primes.
     return key
@@ -430,6 +442,9 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
         raise RpcError("failed to parse private key PEM") from None
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size < 2048:
         raise RpcError("key length must be at least 2048 bits")
+    has_known_curve = isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, _CURVES)
+    if not has_known_curve and not isinstance(key, (rsa.RSAPrivateKey, ed25519.Ed25519PrivateKey)):
+        raise RpcError("PrivateKey must be RSA, Ed25519, or on the curve P-224, P-256, P-384 or P-521")
     if not (certificate := _find_pem_block(entry.certificate, "CERTIFICATE")):
         raise RpcError("failed to parse certificate PEM")
     try:

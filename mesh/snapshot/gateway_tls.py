@@ -7,7 +7,7 @@ import msgspec
 from cryptography import x509
 
 from mesh import naming
-from mesh.entries.api_gateways import has_own_certificate, hosts_of
+from mesh.entries.api_gateways import has_own_certificate, hosts_of, remove_blank_lines
 from mesh.hosts import ANY, covers, is_gateway_host
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateway_routes import list_targets
@@ -24,7 +24,7 @@ def add_key_pair(draft: Draft, reference: api_gateway.ResourceReference) -> KeyP
     entry = draft.entry(reference.kind or EntryKind.INLINE_CERTIFICATE, reference.name, reference.namespace)
     label = naming.service_label(reference.name, draft.resolve(reference.namespace))
     if isinstance(entry, api_gateway.InlineCertificateConfigEntry):
-        pair = KeyPair(label, entry.certificate, entry.private_key)
+        pair = KeyPair(label, remove_blank_lines(entry.certificate), remove_blank_lines(entry.private_key))
     elif isinstance(entry, api_gateway.FileSystemCertificateConfigEntry):  # An inline one may have the same name.
         pair = KeyPair(f"{entry.kind}/{label}", entry.certificate, entry.private_key, in_files=True)
     else:

@@ -161,3 +161,18 @@ def test_a_route_keeps_its_status_when_it_is_written_again(server):
     status = until(lambda: read_status()["Conditions"] and read_status())
     server.write_entry("http-route", "kept", Rules=[TO_SITE], Hostnames=["new.example"])
     assert read_status() == status
+
+
+@pytest.mark.parametrize(("old", "new"), [("\n", "\n\n"), (" PRIVATE KEY", " EC PRIVATE KEY")])
+def test_unusual_forms_of_pem_are_served(server, listen, old, new):
+    name = f"unusual-{len(old)}"
+    fields = {field: pem.replace(old, new) for field, pem in self_signed(name, "shop.example").items()}
+    server.write_entry("inline-certificate", name, **fields)
+    port = listen(certificates=(name,))
+    until(lambda: call_with_tls(port, "any", "shop.example") == (f"CN={name}", 200))
+
+
+@pytest.mark.parametrize(("curve", "status"), [(ec.SECP256K1, 500), (ec.BrainpoolP256R1, 500), (ec.SECP521R1, 200)])
+def test_a_certificate_needs_a_known_curve(server, curve, status):
+    fields = self_signed("any", key=ec.generate_private_key(curve()))
+    assert server.send("PUT", "config", {"Kind": "inline-certificate", "Name": "curve", **fields}).status == status
