@@ -1,8 +1,11 @@
 """Reads of the catalog and of prepared queries with unusual parameters."""
 
 import json
+import os
 
 import pytest
+
+from tests.system.drop_in.lab import Lab
 
 
 @pytest.fixture(scope="module")
@@ -45,3 +48,13 @@ def test_the_index_of_a_missing_node_ignores_other_nodes(agent, path):
         return int(agent.send("GET", f"catalog/{path}/late-{path}?index=1&wait=10ms").headers["X-Consul-Index"])
 
     assert read_index("first") == read_index("second") < read_index("late")
+
+
+def test_a_client_of_consuls_servers_lists_no_checks_as_an_empty_list(lab, tmp_path):
+    (tmp_path / "servers").mkdir()
+    with Lab(os.environ.get("CONSUL") or lab.program, tmp_path / "servers") as servers:
+        server = servers.start_server(node_name="server")
+        client = lab.start_client(server)
+        server.put("catalog/register", {"Node": "external", "Address": "127.0.0.1", "Service": {"Service": "web"}})
+        for path in ("health/service/web", "health/service/web?cached"):
+            assert [row["Checks"] for row in client.get(path)] == [[]]

@@ -268,6 +268,8 @@ def _compose_instances(
         elif parse_boolean(value) is None:
             raise HttpError(400, "Invalid value for ?passing", meta_headers(reply, request))
     instances = reply.nodes or []
+    if not isinstance(instances, Instances):  # Servers of Consul send null for an instance without checks.
+        instances = [msgspec.structs.replace(row, checks=[]) if row.checks is None else row for row in instances]
     if only_passing:
         instances = instances.passing() if isinstance(instances, Instances) else list(filter(is_passing, instances))
     headers = meta_headers(reply, request, backend="streaming" if streaming else "")
