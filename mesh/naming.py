@@ -151,12 +151,16 @@ _SERVICE = re.compile(rf"{_PARTITION}/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _AGENT = re.compile(rf"{_PARTITION}/agent/client/dc/([^/]+)/id/([^/]+)")
 _GATEWAY = re.compile(r"/gateway/mesh/dc/([^/]+)")
 _SERVER = re.compile(r"/agent/server/dc/([^/]+)")
+_MALFORMED = re.compile(r"^ |[\x00-\x1f\x7f]|%(?![0-9A-Fa-f]{2})")
+"""What `urlsplit` would drop and `unquote` would tolerate, so that another text would pass for an identity."""
 
 
 def parse_identity(uri: str) -> Identity:
     """Return the identity that a URI names. Raises SpiffeError."""
     if len(uri) > MAX_URI:
         raise SpiffeError("SPIFFE ID is too long")
+    if _MALFORMED.search(uri):
+        raise SpiffeError("SPIFFE ID is not a URI: it has a leading space, a control character or an invalid escape")
     try:
         parts = urlsplit(uri)
     except ValueError as error:
@@ -568,8 +572,12 @@ def listener_name(label: str, address: str, port: int | None) -> str:
 
 def listener_label(listener: str) -> str:
     """Return the `label` of a name from `listener_name`."""
-    prefix = f"{PREPARED_QUERY}:" if listener.startswith(f"{PREPARED_QUERY}:") else ""
+    prefix = f"{PREPARED_QUERY}:" if is_query_listener(listener) else ""
     return prefix + listener.removeprefix(prefix).partition(":")[0].removeprefix(_UPSTREAM_MARK)
+
+
+def is_query_listener(listener: str) -> bool:
+    return listener.startswith(f"{PREPARED_QUERY}:")
 
 
 def udp_listener_name(tcp_listener: str) -> str:

@@ -171,11 +171,19 @@ class Lambda(Arguments, frozen=True):
         return [] if self.arn else ["ARN is required"]
 
 
+class PatchedService(Wire, frozen=True):
+    """An upstream that a patch is for."""
+
+    name: str = ""
+    namespace: str = ""
+    partition: str = ""
+
+
 class ResourceFilter(Wire, frozen=True):
     """The resources that a patch is for."""
 
     resource_type: str = ""
-    services: list[ServiceRef] | None = None
+    services: list[PatchedService] | None = None
     traffic_direction: str = ""
 
 

@@ -15,7 +15,7 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
-from mesh.extensions.builtin import ASSIGNMENT, Lua, Patch, PropertyOverride, Wasm
+from mesh.extensions.builtin import ASSIGNMENT, Lua, Patch, PatchedService, PropertyOverride, Wasm
 from mesh.extensions.own import Jwt, PlainCallers
 from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import (
@@ -42,7 +42,7 @@ from mesh.snapshot.settings import Settings
 from model.feature_gates import NARROW_EXTENSIONS
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
-from model.namespaces import resolve
+from model.namespaces import partition_problem, resolve, stored
 from model.structs.catalog import EnvoyExtension, ServiceRef, Upstream
 
 _FOR_SIDECARS = (ExtAuthz, Lua, PropertyOverride, Wasm)
@@ -228,7 +228,8 @@ def _add_extension(
         draft.add_problem(f'extension {extension.name}: "{target_service}" is not among the upstreams of the proxy')
     settings = dict(extension.arguments or {})
     if isinstance(decoded, PropertyOverride):
-        settings = replace(decoded, patches=[_with_targets(main, x) for x in decoded.patches or ()]).to_arguments()
+        patches = [_with_targets(main, patch) for patch in _select_patches(draft, decoded)]
+        settings = replace(decoded, patches=patches).to_arguments()
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
         settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
@@ -254,10 +255,11 @@ def _find_cluster(draft: Draft, service: str) -> str:
     return own if calls is None else calls.summary.clusters.get(service, "")
 
 
-def _list_upstream_clusters(draft: Draft, service: str) -> Iterator[Cluster]:
+def _list_upstream_clusters(draft: Draft, service: str, with_queries: bool = True) -> Iterator[Cluster]:
     """Yield the clusters that the listeners of an upstream lead to, beginning with those of its default route."""
     shares: list[WeightedCluster] = []
-    for proxy in (item.chains[0].proxy for item in draft.listeners if item.upstream == service):
+    listeners = (item for item in draft.listeners if with_queries or not naming.is_query_listener(item.name))
+    for proxy in (item.chains[0].proxy for item in listeners if item.upstream == service):
         if isinstance(proxy, TcpProxy):
             shares += proxy.clusters
         elif isinstance(proxy, HttpProxy):
@@ -267,14 +269,29 @@ def _list_upstream_clusters(draft: Draft, service: str) -> Iterator[Cluster]:
         yield from (draft.clusters[name] for name in cluster.failover)
 
 
+def _select_patches(draft: Draft, arguments: PropertyOverride) -> Iterator[Patch]:
+    """Yield the patches without the services that cannot exist here, whose local namesakes are not meant."""
+    for patch in arguments.patches or ():
+        named = patch.resource_filter.services or []
+        services = [
+            item
+            for item in named
+            if not partition_problem(item.partition) and (draft.has_namespaces or not stored(item.namespace))
+        ]
+        if services == named or not _has_narrow_extensions(draft):
+            yield patch
+        elif services:
+            yield replace(patch, resource_filter=replace(patch.resource_filter, services=services))
+
+
 def _with_targets(draft: Draft, patch: Patch) -> Patch:
     """Return a patch of some upstreams' clusters that also names the services to which their entries lead."""
     if patch.resource_filter.resource_type not in ("cluster", ASSIGNMENT):
         return patch
     services = list(patch.resource_filter.services or ())
     for label in [naming.service_label(item.name, draft.resolve(item.namespace)) for item in services]:
-        others = (item for item in _list_upstream_clusters(draft, label) if item.service_label != label)
-        services += (ServiceRef(item.service, item.namespace) for item in others)
+        clusters = _list_upstream_clusters(draft, label, with_queries=False)
+        services += (PatchedService(item.service, item.namespace) for item in clusters if item.service_label != label)
     return replace(patch, resource_filter=replace(patch.resource_filter, services=services or None))
 
 

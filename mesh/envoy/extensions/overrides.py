@@ -34,20 +34,23 @@ def patch_problems(patches: Sequence[Patch]) -> Iterator[str]:
     """Yield the problems of patches that fit no resource: unknown fields, and values of another type."""
     for number, patch in enumerate(patches):
         try:
-            apply_patch(patch, _MESSAGES[patch.resource_filter.resource_type]())
+            apply_patch(patch, _MESSAGES[patch.resource_filter.resource_type](), creates_parents=True)
         except (json_format.ParseError, text_format.ParseError, TypeError, ValueError, AttributeError) as error:
             yield f"invalid Patches[{number}]: {error}"
 
 
-def apply_patch(patch: Patch, message: Message) -> None:
-    """Set or remove one field. Raises ValueError for an unknown field, and protobuf's errors for a value."""
+def apply_patch(patch: Patch, message: Message, creates_parents: bool = False) -> None:
+    """Set or remove one field. Raises ValueError for an unknown field, and protobuf's errors for a value.
+
+    A removal ends at a parent that is not set, unless `creates_parents` has it check its whole path.
+    """
     *parents, last = patch.path.strip("/").split("/")
     for name in parents:
         _find_field(message, name)
         inner = getattr(message, name)
         if not isinstance(inner, ProtobufMessage):
             raise ValueError(f'a path cannot lead through "{name}" of {message.DESCRIPTOR.full_name}')
-        if patch.op == "remove" and not message.HasField(name):
+        if patch.op == "remove" and not creates_parents and not message.HasField(name):
             return
         message = inner
         message.SetInParent()

@@ -87,6 +87,55 @@ def test_the_value_of_a_patch_may_be_a_block(server):
     assert is_accepted(server, "builtin/property-override", Patches=[patch])
 
 
+@pytest.mark.parametrize(
+    ("path", "is_valid"),
+    [
+        ("/outlier_detection/interval", True),
+        ("/outlier_detection/nope", False),
+        ("/circuit_breakers/thresholds/x", False),
+    ],
+)
+def test_the_whole_path_of_a_removal_is_validated(server, path, is_valid):
+    patch = {
+        "ResourceFilter": {"ResourceType": "cluster", "TrafficDirection": "outbound"},
+        "Op": "remove",
+        "Path": path,
+    }
+    assert is_accepted(server, "builtin/property-override", Patches=[patch]) == is_valid
+
+
+def test_a_patch_leaves_the_services_alone_that_it_does_not_name(server, mesh):
+    def patch(mark, **service):
+        clusters = {"ResourceType": "cluster", "TrafficDirection": "outbound", "Services": [service]}
+        return {"ResourceFilter": clusters, "Op": "add", "Path": "/alt_stat_name", "Value": mark}
+
+    server.call("POST", "query", {"Name": "nearest", "Service": {"Service": "db", "Connect": True}})
+    patches = [
+        patch("right-mark", Name="cache", Namespace="default", Partition="default"),
+        patch("wrong-mark", Name="nearest"),
+        patch("wrong-mark", Name="db", Namespace="other"),
+        patch("wrong-mark", Name="db", Partition="other"),
+    ]
+    extension = {"Name": "builtin/property-override", "Arguments": {"Patches": patches}}
+    server.write_entry("service-defaults", "patched", EnvoyExtensions=[extension])
+    upstreams = [
+        {"DestinationName": name, "DestinationType": kind, "LocalBindPort": free_ports(1)[0]}
+        for name, kind in (("db", "service"), ("cache", "service"), ("nearest", "prepared_query"))
+    ]
+    mesh.service("db")
+    mesh.service("patched", proxy={"Upstreams": upstreams})
+    until(lambda: ask(upstreams[2]["LocalBindPort"]) == (200, "db"))
+    until(lambda: "right-mark" in ask(mesh.admin["patched"], "/config_dump")[1])
+    assert "wrong-mark" not in ask(mesh.admin["patched"], "/config_dump")[1]
+
+
+def test_a_malformed_identity_is_not_authorized(server):
+    root = f"spiffe://{server.get('connect/ca/roots')['TrustDomain']}/ns/default/dc"
+    uris = (f"{root}/dc1/svc/w%65b", f"{root}/dc1/svc/we\nb", f" {root}/dc1/svc/web", f"{root}/%zz/svc/web")
+    responses = [server.send("POST", "agent/connect/authorize", {"Target": "db", "ClientCertURI": uri}) for uri in uris]
+    assert [response.status for response in responses] == [200, 400, 400, 400]
+
+
 def test_a_token_needs_its_issuer_and_exact_claims(server, mesh, ports):
     (login, sign), (anyone, sign_other) = issuer("login"), issuer("anyone")
     server.put("config", login)
