@@ -335,7 +335,8 @@ def node_service_list(context: Context, args: NodeSpecificRequest, watch: Watch 
     """Return a node with its services as a list."""
 
     def reply(node: Node | None, services: list[NodeService], index: int, hidden: bool) -> IndexedNodeServiceList:
-        result = NodeServiceList(node=node, services=services if services or args.filter or (hidden and node) else None)
+        is_filtered = node is not None and (args.filter or hidden)
+        result = NodeServiceList(node=node, services=services if services or is_filtered else None)
         return IndexedNodeServiceList(node_services=result, index=index, results_filtered_by_acls=hidden)
 
     return _select_node_services(context, args, watch, reply)

@@ -45,3 +45,8 @@ def test_the_index_of_a_missing_node_ignores_other_nodes(agent, path):
         return int(agent.send("GET", f"catalog/{path}/late-{path}?index=1&wait=10ms").headers["X-Consul-Index"])
 
     assert read_index("first") == read_index("second") < read_index("late")
+
+
+def test_a_filter_gives_a_list_of_services_only_to_a_node_that_exists(agent):
+    assert agent.get("catalog/node-services/missing?filter=Port==1")["Services"] is None
+    assert agent.get(f"catalog/node-services/{agent.settings['node_name']}?filter=Port==1")["Services"] == []
