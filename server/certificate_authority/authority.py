@@ -239,11 +239,14 @@ class CertificateAuthority:
                 provider = make_provider(config, self._state, self._apply)
             except RpcError as error:
                 raise error.prefixed("error configuring provider: ") from None
+            if (config.provider, config.config) == (old.provider, old.config):
+                # A stored flag would also force the next change of a client that edits what it has read.
+                config = msgspec.structs.replace(config, force_without_cross_signing=old.force_without_cross_signing)
             previous = self._previous_provider(old)
             if self.is_secondary:
                 await self._configure_secondary(config, provider, previous)
             else:
-                await self._configure_primary(config, provider, previous)
+                await self._configure_primary(config, provider, previous, new_config.force_without_cross_signing)
             self._current_provider = (config.cluster_id, config.provider, config.config), provider
             if previous is not None:
                 await previous.retire(provider.name)
@@ -256,14 +259,16 @@ class CertificateAuthority:
             log.warning("cannot use the current configuration of the CA: error=%s", error)
             return None
 
-    async def _configure_primary(self, config: CAConfiguration, provider: Provider, previous: Provider | None) -> None:
+    async def _configure_primary(
+        self, config: CAConfiguration, provider: Provider, previous: Provider | None, is_forced: bool
+    ) -> None:
         active = self._state().active_root()
         root = await provider.ensure_root(active)
         if active is None or active.root_cert.strip() == root.certificate.strip():
             await self._install(config, root)
             return
         cross_certificates: tuple[str, ...] = ()
-        if not config.force_without_cross_signing:
+        if not is_forced:
             if previous is None or not await previous.activate(active):
                 raise RpcError("the current root cannot sign the next one: change it with ForceWithoutCrossSigning")
             cross_certificates = await previous.cross_sign(root.certificate)

@@ -90,6 +90,8 @@ def _is_true(value: Any) -> bool:
 
 def _parse_int(name: str, value: Any) -> int:
     try:
+        if isinstance(value, str) and value.lower().startswith(("0x", "0o", "0b")):
+            return int(value, 0)
         return int(value)
     except (TypeError, ValueError, OverflowError):
         raise RpcError(

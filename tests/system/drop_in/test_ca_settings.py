@@ -43,6 +43,7 @@ def new_key():
         {"RootCertTTL": "8760h"},
         {"CSRMaxPerSecond": None},
         {"CSRMaxPerSecond": ""},
+        {"CSRMaxConcurrent": "0x10"},
         {"SkipValidate": True, "LeafCertTTL": "10m"},
     ],
     ids=str,
@@ -132,3 +133,9 @@ def test_another_private_key_replaces_the_intermediate_certificate_of_a_secondar
         secondary.until(lambda settings=settings: configure(secondary, **settings).status == 200)
         signers.append(issue(secondary)[1])
     assert signers[0] != signers[1] == signers[2]
+
+
+def test_unchanged_settings_do_not_store_the_force_flag(server):
+    for force in (False, True):
+        assert configure(server, force=force, IntermediateCertTTL="8000h").status == 200
+    assert server.get(CONFIGURATION)["ForceWithoutCrossSigning"] is False
