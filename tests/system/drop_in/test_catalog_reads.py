@@ -58,3 +58,8 @@ def test_a_client_of_consuls_servers_lists_no_checks_as_an_empty_list(lab, tmp_p
         server.put("catalog/register", {"Node": "external", "Address": "127.0.0.1", "Service": {"Service": "web"}})
         for path in ("health/service/web", "health/service/web?cached"):
             assert [row["Checks"] for row in client.get(path)] == [[]]
+
+
+def test_a_filter_gives_a_list_of_services_only_to_a_node_that_exists(agent):
+    assert agent.get("catalog/node-services/missing?filter=Port==1")["Services"] is None
+    assert agent.get(f"catalog/node-services/{agent.settings['node_name']}?filter=Port==1")["Services"] == []
