@@ -33,7 +33,7 @@ class Target(Wire, frozen=True):
 
     port: str = ""
     service: ServiceRef = ServiceRef()
-    timeout: ReadableDuration = 0
+    timeout: ReadableDuration | None = None
     uri: str = ""
 
     def split_uri(self) -> tuple[str, str]:

@@ -46,8 +46,8 @@ def grpc_service(service: GrpcService, cluster: str) -> dict[str, Any]:
 
 
 def call_timeout(target: Target) -> Message:
-    """Translate the timeout of a call."""
-    return duration((target.timeout or SECOND) / SECOND)
+    """Translate the timeout of a call: by default a second, and without a limit for 0."""
+    return duration(1 if target.timeout is None else target.timeout / SECOND)
 
 
 def header_values(pairs: Iterable[HeaderPair] | None) -> list[dict[str, str]]:

@@ -214,3 +214,22 @@ def test_where_the_default_allows_a_callers_denial_for_all_services_holds(lab):
         until(lambda: ask(port)[0] == 200)
         server.write_entry("service-intentions", "*", Sources=[{"Name": "shop", "Action": "deny"}])
         until(lambda: ask(port)[0] == 403)
+
+
+def test_an_authorization_service_has_unlimited_time_with_a_timeout_of_zero(server, mesh):
+    def respond(request):
+        time.sleep(1.5)
+        return 401
+
+    port, unused, sidecar_port = free_ports(3)
+    with serve(respond) as authorizer:
+        sidecar = {"Port": sidecar_port, "Checks": [{"TTL": "1h", "Status": "passing"}]}
+        service = {"Name": "judge", "Port": authorizer.server_port, "Connect": {"SidecarService": sidecar}}
+        server.put("agent/service/register", service)
+        mesh.envoy("judge")
+        config = {"HttpService": {"Target": {"Service": {"Name": "judge"}, "Timeout": "0s"}}}
+        extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": config}}
+        server.write_entry("service-defaults", "patient", Protocol="http", EnvoyExtensions=[extension])
+        mesh.service("patient", proxy={"Upstreams": [{"DestinationName": "judge", "LocalBindPort": unused}]})
+        mesh.service("visitor", proxy={"Upstreams": [{"DestinationName": "patient", "LocalBindPort": port}]})
+        until(lambda: ask(port)[0] == 401)
