@@ -185,3 +185,23 @@ def test_a_client_agent_manages_peerings(lab, tmp_path):
         client.until(lambda: client.get("peering/far")["StreamStatus"]["ImportedServices"] == ["web"])
         assert client.get("peering/far")["StreamStatus"]["LastReceive"]
         assert client.send("POST", "peering/establish", request).status == 403
+
+
+def test_a_renamed_or_replaced_node_is_imported_with_its_id(lab):
+    exporter, importer = lab.start_server(datacenter="far"), lab.start_server()
+    establish_peering(importer, exporter)
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "dc1"}]}])
+
+    def list_nodes():
+        return [(row["Node"]["Node"], row["Node"]["ID"]) for row in importer.get("health/service/db?peer=far")]
+
+    def register(name, digit):
+        node_id = f"{digit}0000000-0000-4000-8000-000000000000"
+        node = {"Node": name, "ID": node_id, "Address": "127.0.0.1"}
+        exporter.put("catalog/register", node | {"Service": {"Service": "db"}})
+        importer.until(lambda: list_nodes() == [(name, node_id)])
+
+    register("old", 1)
+    register("new", 1)
+    exporter.put("catalog/deregister", {"Node": "new"})
+    register("new", 2)
