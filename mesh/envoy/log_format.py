@@ -52,7 +52,7 @@ def admin_log(config: Mapping[str, Any]) -> dict[str, Any] | None:
     if not config.get("Enabled"):
         return None
     if text := config.get("TextFormat"):
-        lines: dict[str, Any] = {"textFormatSource": {"inlineString": text.rstrip("\n") + "\n"}}
+        lines: dict[str, Any] = {"textFormatSource": {"inlineString": text.removesuffix("\n") + "\n"}}
     else:
         lines = {"jsonFormat": json.loads(config["JSONFormat"]) if config.get("JSONFormat") else FIELDS}
     if config.get("Type") == "file":

@@ -23,7 +23,7 @@ def access_logs(log: AccessLog | None, is_unmatched: bool = False) -> Iterator[M
         text = text.replace("%RESPONSE_FLAGS%", "NR")
     lines: dict[str, Any]
     if log.text_format:
-        lines = {"text_format_source": {"inline_string": text.rstrip("\n") + "\n"}}
+        lines = {"text_format_source": {"inline_string": text.removesuffix("\n") + "\n"}}
     else:
         fields = struct_pb2.Struct()
         fields.update(json.loads(text))
