@@ -39,7 +39,7 @@ _LAST_TIME = 253402300799
 """The end of the year 9999, which no date can exceed."""
 _VERIFIER = PyJWS()
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9_-]")
-_DIGITS = re.compile(r"[0-9]{1,18}")
+_DIGITS = re.compile(r"[0-9]{1,18}(\.[0-9]+)?")
 _MALFORMED = "square/go-jose: compact JWS format must have three parts"
 _FAILED = "square/go-jose/jwt: validation"
 # Key length is up to the operator who configured the keys.
@@ -205,7 +205,17 @@ def verify_discovered(
     payload = _verify_signature(token, candidates(token, keys), algorithms)
     if payload is None:
         return None
-    claims = _parse_claims(payload)
+    claims = _parse_claims(payload, strings=("iss", "sub", "at_hash"))
+    if claims.get("iat", 0) is None:
+        raise LoginRefused("failed to unmarshal claims: iat is not a number")
+    _check_id_claims(settings, issuer, claims, now)
+    respelled = match_fields(claims, "iss", "aud", "iat", "nbf", "exp")  # Consul ignores their case.
+    _check_id_claims(settings, issuer, respelled, now)
+    return claims
+
+
+def _check_id_claims(settings: JwtSettings, issuer: str, claims: dict[str, Any], now: float) -> None:
+    """Check the issuer, audience and validity of a signed ID token. Raises LoginRefused."""
     prefix = "error verifying token: oidc: "
     issued_by = claims.get("iss")
     if issued_by != issuer or (settings.issuer and issued_by != settings.issuer):
@@ -217,35 +227,39 @@ def verify_discovered(
         raise LoginRefused(f"{prefix}token is expired")
     if not_before and now + _DISCOVERY_LEEWAY < not_before:
         raise LoginRefused(f"{prefix}current time is before the nbf (not before) time")
-    _check_audience(settings, [] if claims.get("aud") is None else _audiences(claims), strict=False)
-    return claims
+    audiences = claims.get("aud")
+    if isinstance(audiences, list):
+        audiences = [name for name in audiences if name is not None]
+    _check_audience(settings, [] if audiences is None else _audiences({"aud": audiences}), strict=False)
 
 
 def _check_claim_sources(claims: dict[str, Any]) -> None:
     """Raise LoginRefused if an ID token refers to claims elsewhere, and does not say where."""
     names, sources = claims.get("_claim_names"), claims.get("_claim_sources")
-    for source in names.values() if isinstance(names, dict) else ():
-        if not isinstance(sources, dict) or _string(source) not in sources:
+    if not isinstance(names, dict | None) or not isinstance(sources, dict | None):
+        raise LoginRefused("failed to unmarshal claims: _claim_names or _claim_sources is not an object")
+    for source in (names or {}).values():
+        if sources is None or _string(source) not in sources:
             raise LoginRefused("error verifying token: oidc: source does not exist")
 
 
 def _unquote_number(value: Any) -> Any:
-    """Return a string of digits as a number, as some issuers of ID tokens write times; other values unchanged."""
-    return int(value) if isinstance(value, str) and _DIGITS.fullmatch(value) else value
+    """Return a decimal string as whole seconds, as some issuers of ID tokens write times; other values unchanged."""
+    return int(value.partition(".")[0]) if isinstance(value, str) and _DIGITS.fullmatch(value) else value
 
 
 def _format_names(names: Iterable[str]) -> str:
     return "[" + " ".join(f'"{name}"' for name in sorted(names)) + "]"
 
 
-def _parse_claims(payload: bytes) -> dict[str, Any]:
+def _parse_claims(payload: bytes, strings: Iterable[str] = ("iss", "sub", "jti")) -> dict[str, Any]:
     try:
         claims = parse_json(payload, allow_trailing=False)
     except JsonError as error:
         raise LoginRefused(f"failed to unmarshal claims: {error}") from None
     if not isinstance(claims, dict):
         raise LoginRefused("failed to unmarshal claims: the payload is not an object")
-    for name in ("iss", "sub", "jti"):
+    for name in strings:
         if not isinstance(claims.get(name), str | None):
             raise LoginRefused(f"failed to unmarshal claims: {name} is not a string")
     return claims

@@ -172,3 +172,22 @@ def test_the_last_spelling_of_a_key_decides(server):
     questions = [{"Resource": "operator", "Access": access} for access in ("read", "write")]
     token = server.create_token('operator = "write"\nOperator = "read"')
     assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [
+        ({"NBF": 4_000_000_000}, 500),
+        ({"Exp": 1000}, 500),
+        ({"AUD": "other"}, 500),
+        ({"iat": None}, 500),
+        ({"at_hash": 5}, 500),
+        ({"_claim_names": 5}, 500),
+        ({"jti": 5}, "web"),
+        ({"exp": "4000000000.5"}, "web"),
+        ({"aud": ["mesh", None]}, "web"),
+    ],
+)
+def test_the_claims_of_an_id_token_have_any_case_and_their_own_types(server, issuer, claims, expected):
+    claims = {"iss": issuer, "aud": "mesh"} | claims
+    assert log_in(server, claims, OIDCDiscoveryURL=issuer, BoundAudiences=["mesh"]) == expected
