@@ -165,7 +165,6 @@ class Lambda(Arguments, frozen=True):
     arn: str = ""
     invocation_mode: str = ""
     payload_passthrough: bool = False
-    region: str = ""
 
     def problems(self) -> list[str]:
         return [] if self.arn else ["ARN is required"]

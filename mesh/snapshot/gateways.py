@@ -129,10 +129,8 @@ def _bindings(draft: Draft, default: str) -> Iterator[tuple[str, str, int]]:
             if not name.startswith(VIRTUAL_TAG):
                 found.setdefault((one.address, one.port), name)
     for key in ("envoy_gateway_bind_addresses", "envoy_mesh_gateway_bind_addresses"):
-        section = settings.section(key)
-        for name in section.items():
-            given = section.section(name)
-            found.setdefault((given.string("address"), given.count("port", 65535) or 0), name)
+        for name, given in settings.named_sections(key):
+            found.setdefault((given.string("address"), given.port("port")), name)
     for (address, port), name in found.items():
         yield name, address, port
 

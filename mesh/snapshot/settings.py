@@ -5,6 +5,7 @@ out and reported, so that one wrong setting does not affect the others.
 """
 
 import functools
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -54,6 +55,7 @@ HEALTH_CHECK_KEYS = (
     "max_ejection_percent",
     "base_ejection_time",
 )
+_HEXADECIMAL_PORT = re.compile(r"0[xX][0-9A-Fa-f]{1,4}")
 
 
 @functools.lru_cache(4096)
@@ -135,6 +137,13 @@ class Settings:
         number = self.number(name, 0, maximum)
         return None if number is None else int(number)
 
+    def port(self, name: str) -> int:
+        """Return a port, which may be hexadecimal text; 0 when it is not set."""
+        value = self._values.get(_normalize_key(name))
+        if isinstance(value, str) and _HEXADECIMAL_PORT.fullmatch(value):
+            return int(value, 16)
+        return self.count(name, 65535) or 0
+
     def milliseconds(self, name: str) -> float | None:
         """Return a setting in milliseconds as seconds, None when it is not set."""
         number = self.number(name, 0, MAX_MILLISECONDS)
@@ -156,13 +165,22 @@ class Settings:
 
     def section(self, name: str, known_keys: Iterable[str] | None = None) -> "Settings":
         """Return a nested section of settings; empty if there is none."""
-        value = self._values.get(_normalize_key(name), {})
+        values = self._as_map(name, self._values.get(_normalize_key(name), {}))
+        return Settings(values, f"{self._context}: {name}", self._report, known_keys)
+
+    def named_sections(self, name: str) -> list[tuple[str, "Settings"]]:
+        """Return the sections in a map with free names. These are normalized like keys, so two may be equal."""
+        items = self._as_map(name, self._values.get(_normalize_key(name), {})).items()
+        context = f"{self._context}: {name}"
+        return [(_normalize_key(key), Settings({key: item}, context, self._report).section(key)) for key, item in items]
+
+    def _as_map(self, name: str, value: Any) -> Mapping[str, Any]:
         if isinstance(value, list) and all(isinstance(block, Mapping) for block in value):  # Consul stores HCL so.
             value = {key: item for block in value for key, item in block.items()}
         if not isinstance(value, Mapping):
             self._report_invalid(name, "a map")
-            value = {}
-        return Settings(value, f"{self._context}: {name}", self._report, known_keys)
+            return {}
+        return value
 
     def select(self, names: Iterable[str]) -> dict[str, Any]:
         """Return those of some settings that are set."""

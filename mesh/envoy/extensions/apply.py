@@ -378,7 +378,7 @@ def _apply_lambda(message: Message, part: Part, arguments: Lambda, extension: Ex
         for route in (route for host in message.virtual_hosts for route in host.routes if route.HasField("route")):
             route.route.ClearField("auto_host_rewrite")  # The host is signed before it would change.
     elif isinstance(part, Cluster):
-        region = arguments.region or [*arguments.arn.split(":"), "", "", "", ""][3]
+        region = [*arguments.arn.split(":"), "", "", "", ""][3]
         host = Endpoint(f"lambda.{region}.amazonaws.com", 443)
         socket = named_config("tls", tls_pb2.UpstreamTlsContext(sni="*.amazonaws.com"))
         message.ClearField("eds_cluster_config")

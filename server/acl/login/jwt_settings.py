@@ -3,6 +3,7 @@
 Source: the public documentation of the JWT auth method; error texts as recorded from Consul 1.16.
 """
 
+import re
 from typing import Annotated, Any, NamedTuple, TypeGuard
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -25,6 +26,7 @@ MAX_RSA_BITS = 16384
 """Larger keys would make a login expensive; OpenSSL does not accept them either."""
 DEFAULT_LEEWAY = 150
 DEFAULT_CLOCK_SKEW = 60
+_PEM_LABEL = re.compile(rb"(-----(?:BEGIN|END) )[A-Z0-9 ]{1,64}-----")
 
 
 class JwtConfig(Wire, frozen=True):
@@ -127,9 +129,15 @@ def _leeway(nanoseconds: int, default: int) -> int:
 def _parse_key(number: int, text: str) -> PublicKey:
     key = None
     raw = text.encode("utf-8", "replace")
-    for load in (load_pem_public_key, lambda pem: load_pem_x509_certificate(pem).public_key()):
+    as_key, as_certificate = (_PEM_LABEL.sub(rb"\1%s-----" % label, raw) for label in (b"PUBLIC KEY", b"CERTIFICATE"))
+    for load, pem in (
+        (load_pem_public_key, raw),
+        (_load_certified_key, raw),
+        (load_pem_public_key, as_key),  # Consul ignores the label.
+        (_load_certified_key, as_certificate),
+    ):
         try:
-            key = load(raw)
+            key = load(pem)
             break
         except (ValueError, TypeError, UnsupportedAlgorithm):
             continue
@@ -139,6 +147,10 @@ def _parse_key(number: int, text: str) -> PublicKey:
             "data does not contain any valid RSA, ECDSA, or ED25519 public keys"
         )
     return key
+
+
+def _load_certified_key(pem: bytes) -> object:
+    return load_pem_x509_certificate(pem).public_key()
 
 
 def is_usable(key: object) -> TypeGuard[PublicKey]:

@@ -129,15 +129,18 @@ class KeySource:
             document: Any = parse_json(response.body)
         except JsonError as error:
             raise LoginRefused(f"oidc: failed to decode provider discovery object: {error}") from None
-        issuer = document.get("issuer") if isinstance(document, dict) else None
-        url = document.get("jwks_uri") if isinstance(document, dict) else None
+        # Go finds members in any case. The standard spelling wins here.
+        members = (
+            {key.lower(): value for key, value in document.items()} | document if isinstance(document, dict) else {}
+        )
+        issuer, url = members.get("issuer"), members.get("jwks_uri")
         if not isinstance(issuer, str) or not isinstance(url, str):
             raise LoginRefused("oidc: failed to decode provider discovery object: issuer or jwks_uri is missing")
         if issuer != base:
             raise LoginRefused(
                 f'oidc: issuer did not match the issuer returned by provider, expected "{base}" got "{issuer[:300]}"'
             )
-        return url, issuer, document
+        return url, issuer, members
 
 
 def _get_request(url: str, authorities: str) -> HttpRequest:

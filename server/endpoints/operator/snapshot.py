@@ -148,6 +148,11 @@ def _read_archive(
         translate_records(state, translated)  # Consul may have written it.
         records = translated.getvalue()
     store, _ = context.fsm.decode(io.BytesIO(records))
+    if any(kind == CommandType.INTENTION for kind, _ in store.unknown_records):
+        raise RpcError(
+            "the snapshot has intentions in the format of Consul 1.8 or earlier, which would be lost: "
+            "restore it in Consul 1.16, restart the servers, and save a new one"
+        )
     recoveries = list(stash.unstash(store)) if can_unstash else []
     if not adapt(store, meta) and not recoveries:
         return meta.index, records, store.namespaces.enabled

@@ -14,7 +14,9 @@ from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.queries import PreparedQueryExecuteResponse
 from tests.mesh.snapshot.world import TAIL, World, listener
 
-FUNCTION = {"Name": "builtin/aws/lambda", "Arguments": {"ARN": "arn:aws:lambda:eu-west-1:111111111111:function:f"}}
+ARN = "arn:aws:lambda:eu-west-1:111111111111:function:f"
+FUNCTION = {"Name": "builtin/aws/lambda", "Arguments": {"ARN": ARN, "Region": "us-east-2"}}
+"""Consul takes the region from the ARN, and ignores `Region`."""
 DIRECT = {"TransparentProxy": {"DialedDirectly": True}}
 
 

@@ -391,6 +391,14 @@ async def test_bind_addresses_may_be_several_blocks_as_consul_stores_them(world:
     assert [(item.address, item.port) for item in found.listeners] == [("10.0.0.2", 1), ("10.0.0.3", 2)]
 
 
+async def test_binds_may_have_similar_names_and_hexadecimal_ports(world: World) -> None:
+    ports = {"eth1_1": 1, "eth11": 2, "LAN": 3, "lan": "0x10"}
+    binds = {name: {"address": "10.0.0.2", "port": port} for name, port in ports.items()}
+    proxy = {"Config": {"envoy_gateway_no_default_bind": True, "envoy_gateway_bind_addresses": binds}}
+    service = await world.register("n", "10.0.0.8", Service="gw", Kind="terminating-gateway", Port=9, Proxy=proxy)
+    assert sorted(item.port for item in (await world.compose(service)).listeners) == [1, 2, 3, 16]
+
+
 async def test_a_terminating_gateway_applies_the_default_subset_to_the_plain_name(world: World) -> None:
     for address, tag in (("10.0.1.1", "old"), ("10.0.1.2", "new")):
         await world.register(f"legacy-{tag}", address, Service="legacy", Port=80, Tags=[tag])

@@ -82,6 +82,17 @@ def test_a_published_key_may_have_empty_members(server, issuer, tmp_path, member
     assert log_in(server, {}, JWKSURL=f"{issuer}/keys") == "web"
 
 
+def test_a_discovery_document_may_have_capitals(server, issuer, tmp_path):
+    document = {"Issuer": issuer, "JWKS_URI": f"{issuer}/keys"}
+    (tmp_path / ".well-known/openid-configuration").write_text(json.dumps(document))
+    assert log_in(server, {"iss": issuer}, OIDCDiscoveryURL=issuer) == "web"
+
+
+def test_the_label_of_a_public_key_is_ignored(server):
+    config = {"JWTValidationPubKeys": [pem(rsa_key()).replace("PUBLIC KEY", "CERTIFICATE")]}
+    assert server.send("PUT", "acl/auth-method", {"Name": "label", "Type": "jwt", "Config": config}).status == 200
+
+
 @pytest.mark.parametrize("claims", [{"Exp": 1}, {"AUD": "another"}], ids=str)
 def test_claims_with_capitals_restrict_a_jwt_of_a_key_set(server, issuer, claims):
     assert log_in(server, claims, JWKSURL=f"{issuer}/keys") == 500
