@@ -16,6 +16,7 @@ from opentelemetry.proto.collector.logs.v1 import logs_service_pb2
 from mesh.envoy.resource import ENDPOINTS
 from tests.mesh.envoy.apps import HttpApp, TcpApp, ask, envoy_binary, greet
 from tests.mesh.envoy.stand import Stand
+from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
 
 pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
@@ -229,6 +230,14 @@ async def test_wasm_plugins_are_accepted_by_envoy(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.fixture
+def without_network():
+    """Envoy would dial AWS, and ask the metadata service for credentials."""
+    with ports_of_its_own():
+        yield
+
+
+@pytest.mark.usefixtures("without_network")
 async def test_lambda_upstreams_are_accepted_by_envoy(stand: Stand) -> None:
     function = extension("aws/lambda", ARN="arn:aws:lambda:eu-west-1:111111111111:function:f")
     await stand.write(Kind="service-defaults", Name="f", Protocol="http", EnvoyExtensions=[function])
