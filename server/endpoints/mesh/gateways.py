@@ -30,8 +30,9 @@ def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) ->
 
 
 def services_behind(store: Store, gateway: ServiceRef, watch: Watch | None) -> tuple[list[GatewayService], int]:
-    """Return the services behind a gateway, and the index to wait from."""
+    """Return the services behind a gateway, sorted without regard to case, and the index to wait from."""
     rows, index = store.gateways.list_services(gateway, watch)
+    rows = sorted(rows, key=lambda row: (row.service.namespace, row.service.name.lower()))
     return [row for row in rows if _protocol_matches(store, row, watch)], max(index, _protocols_index(store, rows))
 
 

@@ -140,20 +140,28 @@ def can_read(authz: Authorizer, service: ServiceRef) -> bool:
 def _with_routed_callers(
     context: Context, mesh: topology.CallGraph, name: ServiceRef, watch: Watch | None
 ) -> topology.CallGraph:
-    """Return the mesh, with callers of a service that is routed to this one counted as callers of this one, too."""
+    """Return the mesh in which the callers of a service are those whose upstreams are routed to it.
+
+    As in Consul, an API gateway also counts for the services that its routes name, wherever their calls go.
+    """
     lookup = context.fsm.store.config_entries.lookup(watch)
 
     def routes_here(called: ServiceRef) -> bool:
-        if called == name or not any(lookup(kind, called.name, called.namespace) for kind in ROUTING_KINDS):
-            return False
+        if not any(lookup(kind, called.name, called.namespace) for kind in ROUTING_KINDS):
+            return called == name
         try:
             chain = compile_chain(called, lookup, context.datacenter)
         except RpcError:
-            return False
+            return called == name
         return any(item.service_ref == name for item in (chain.targets or {}).values())
 
     aliases = set(filter(routes_here, set().union(*mesh.calls.values())))
-    calls = {caller: called | {name} if called & aliases else called for caller, called in mesh.calls.items()}
+    calls = dict(mesh.calls)
+    for caller, called in mesh.calls.items():
+        if called & aliases:
+            calls[caller] = called | {name}
+        elif name in called and not lookup(EntryKind.BOUND_API_GATEWAY, caller.name, caller.namespace):
+            calls[caller] = called - {name}
     return mesh._replace(calls=calls)
 
 
