@@ -1,6 +1,7 @@
 """The extension `builtin/property-override`: sets and removes single fields of Envoy's resources."""
 
 import json
+import math
 from collections.abc import Iterator, Mapping, MutableSequence, Sequence
 from typing import Any
 
@@ -75,10 +76,17 @@ def _find_field(message: Message, name: str) -> Any:
 def _merge_fields(fields: Mapping[str, Any], message: Message) -> None:
     """Set fields of a message from JSON values. Raises protobuf's errors for a value."""
     if message.DESCRIPTOR.full_name in _SCALAR_MESSAGES:
+        if message.DESCRIPTOR.name == "Duration":
+            fields = {name: _drop_fraction(value) for name, value in fields.items()}
         lines = [f"{_find_field(message, name).name}: {_format_scalar(value)}" for name, value in fields.items()]
         text_format.Merge("\n".join(lines), message)
     else:
         json_format.ParseDict(_to_json(fields, message.DESCRIPTOR), message)
+
+
+def _drop_fraction(value: Any) -> Any:
+    """Round a number towards zero, as Consul does for the fields of a duration."""
+    return int(value) if isinstance(value, float) and math.isfinite(value) else value
 
 
 def _format_scalar(value: Any) -> str:

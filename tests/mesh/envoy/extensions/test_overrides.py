@@ -17,6 +17,7 @@ CLUSTERS = ResourceFilter(resource_type="cluster", traffic_direction="outbound")
     [
         # msgpack has made floats of all numbers.
         ("max_ejection_time/seconds", 120.0, {"maxEjectionTime": "120s"}),
+        ("max_ejection_time/seconds", 1.5, {"maxEjectionTime": "1s"}),  # As in Consul.
         ("max_ejection_time/nanos", 5e8, {"maxEjectionTime": "0.500s"}),
         ("max_ejection_time", {"seconds": 2.0, "nanos": 5e8}, {"maxEjectionTime": "2.500s"}),
         ("max_ejection_time", "2s", {"maxEjectionTime": "2s"}),
@@ -39,7 +40,6 @@ def test_durations_and_optional_numbers_are_set_whole_or_by_their_fields(path: s
     ("path", "value", "reason"),
     [
         ("/outlier_detection/max_ejection_time/seconds", "soon", "integer"),
-        ("/outlier_detection/max_ejection_time/seconds", 1.5, "integer"),
         ("/outlier_detection/max_ejection_time/seconds", {"seconds": 1}, "integer"),
         ("/outlier_detection/max_ejection_time", {"minutes": 1}, 'no field "minutes" in google.protobuf.Duration'),
         ("/outlier_detection/max_ejection_time", {"seconds: 1 nanos": 1}, "no field"),
