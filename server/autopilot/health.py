@@ -99,6 +99,11 @@ class Autopilot:
         """Whether the servers have been observed, and all were healthy."""
         return bool(self._observations) and all(row.healthy for row in self._observations.values())
 
+    @property
+    def unready_ids(self) -> set[str]:
+        """The IDs of the unhealthy non-voters, such as new servers that are still catching up."""
+        return {row.server.id for row in self._observations.values() if not (row.healthy or row.server.voter)}
+
     def health(self, leader_id: str) -> AutopilotHealthReply:
         """Return the reply of Operator.ServerHealth."""
         rows = [

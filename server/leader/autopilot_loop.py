@@ -8,6 +8,7 @@ import logging
 
 from model.errors import RpcError
 from model.metrics import METRICS
+from model.store import topics
 from model.structs.operator import AutopilotConfig
 from server.autopilot import health
 from server.autopilot.rules import NEVER, Member, find_removable, find_replaced_disks, parse_stats
@@ -37,6 +38,8 @@ class AutopilotLoop:
         self._context = context
         self._disks: dict[str, str] = {}
         """The disks of the servers that responded, by their IDs."""
+        self._unready_ids: set[str] | None = None
+        """The unready servers when watches were last woken."""
 
     @property
     def _config(self) -> AutopilotConfig:
@@ -78,6 +81,9 @@ class AutopilotLoop:
                 _LAST_CONTACT.add(row.last_contact / 1e6)
         now, clock = context.now_nanoseconds() / 1e9, asyncio.get_running_loop().time()
         context.autopilot.observe(raft.servers, members, stats, leader_id, self._config, now, clock)
+        if context.autopilot.unready_ids != self._unready_ids:
+            self._unready_ids = context.autopilot.unready_ids
+            context.fsm.store.watches.fire([topics.READY_SERVERS])
 
     def _describe(self, row: ServerMember) -> Member:
         node = self._context.fsm.store.catalog.node(row.name)

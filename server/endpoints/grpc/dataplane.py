@@ -11,6 +11,7 @@ from model.codec.protobuf import Message
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, SERF_HEALTH, ServiceKind
 from model.namespaces import DEFAULT_PARTITION, Stored, is_valid_name, partition_problem, resolve, spelled
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
@@ -134,7 +135,9 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
             raise
 
     def servers(args: _ServersQuery, watch: Watch) -> _Servers:
-        return _list_servers(context.fsm.store, watch, args.wan)
+        watch.track(topics.READY_SERVERS)
+        live, unready_ids = _list_servers(context.fsm.store, watch, args.wan).servers, context.autopilot.unready_ids
+        return _Servers([server for server in live if server.id not in unready_ids] or live)
 
     return {
         f"{DATAPLANE}GetSupportedDataplaneFeatures": unary(EMPTY, _FEATURES_RESPONSE, features),

@@ -3,6 +3,7 @@
 import grpc
 
 BOOTSTRAP = "/hashicorp.consul.dataplane.DataplaneService/GetEnvoyBootstrapParams"
+WATCH_SERVERS = "/hashicorp.consul.serverdiscovery.ServerDiscoveryService/WatchServers"
 
 
 def test_the_id_of_a_proxy_ignores_case(lab):
@@ -12,3 +13,21 @@ def test_the_id_of_a_proxy_ignores_case(lab):
     node_name, service_id, service = b"\x12\x02nn", b"\x1a\x02PX", b"\x12\x03web"
     with grpc.insecure_channel(server.address("grpc")) as channel:
         assert service in channel.unary_unary(BOOTSTRAP)(node_name + service_id, timeout=30)
+
+
+def test_a_non_voter_is_offered_only_while_it_is_healthy(lab):
+    server = lab.start_server()
+
+    def allow_silence(duration):
+        settings = {"LastContactThreshold": duration, "MaxTrailingLogs": 250, "ServerStabilizationTime": "1h"}
+        server.put("operator/autopilot/configuration", settings)
+
+    allow_silence("5s")
+    lab.launch(server=True, retry_join=[server.address("serf_lan")])
+    with grpc.insecure_channel(server.address("grpc")) as channel:
+        counts = (message.count(b"127.0.0.1") for message in channel.unary_stream(WATCH_SERVERS)(b"", timeout=50))
+        assert 2 in counts
+        allow_silence("1ns")
+        assert 1 in counts
+        allow_silence("5s")
+        assert 2 in counts
