@@ -1,5 +1,6 @@
 """Internal: the services that this cluster exports to peers, and those that it imports from them."""
 
+from collections.abc import Container
 from typing import NamedTuple
 
 import msgspec
@@ -238,10 +239,12 @@ def _require_mesh_or_operator(authz: Authorizer) -> None:
         authz.require("mesh", "read")
 
 
-def _select_readable(authz: Authorizer, namespace: Stored, services: list[ServiceRef]) -> tuple[list[ServiceRef], bool]:
-    """Return the services of a namespace, or of all, that a token may read, and whether there may be others."""
+def _select_readable(
+    authz: Authorizer, namespace: Stored, services: list[ServiceRef], known: Container[ServiceRef] = ()
+) -> tuple[list[ServiceRef], bool]:
+    """Return the readable or `known` services of a namespace, or of all, and whether there may be others."""
     requested = [service for service in services if namespace in (service.namespace, ANY_NAMESPACE)]
-    seen = [service for service in requested if authz.within(service.namespace).service_read(service.name)]
+    seen = [row for row in requested if row in known or authz.within(row.namespace).service_read(row.name)]
     if is_foreign(namespace, authz):
         return seen, not authz.allowed_every("service", "read")
     return seen, len(seen) < len(requested)
@@ -257,7 +260,10 @@ def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch |
     if store.peerings.find_by_name(args.peer_name, watch) is None:
         return IndexedServiceList(services=[])
     exports, index = list_exports(store, watch, args.peer_name, namespace)
-    seen, hidden = _select_readable(authz, namespace, list(exports))
+    named: Exports = {}
+    if authorizer(context, args).allowed("mesh", "write"):  # It may read these names in the entry, too.
+        named = resolve_exports(effective_exports(store, watch, namespace)[0], lambda _: [], args.peer_name)
+    seen, hidden = _select_readable(authz, namespace, list(exports), named)
     return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=hidden)
 
 

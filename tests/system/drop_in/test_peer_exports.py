@@ -228,3 +228,13 @@ def test_two_datacenters_of_one_federation_can_both_be_peers(lab):
             mesh.service("caller", proxy={"Upstreams": [upstream]})
         until(lambda: set(count_responders(to_web)) == {"web"})
         until(lambda: set(count_responders(to_db)) == {"db"})
+
+
+def test_mesh_write_lists_the_exports_that_the_entry_names(lab):
+    server = lab.start_server(acl=acl_settings(), connect={"enabled": True})
+    server.until(lambda: server.send("POST", "peering/token", {"PeerName": "far"}).status == 200)
+    server.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "far"}]}])
+    for rules, expected in (('mesh = "write"', ["web"]), ('operator = "write"', ["web"]), ('mesh = "read"', [])):
+        token = server.create_token(rules)
+        assert server.get("config/exported-services/default", token)["Services"][0]["Name"] == "web"
+        assert [row["Name"] for row in server.get("internal/ui/exported-services?peer=far", token)] == expected
