@@ -220,7 +220,8 @@ def parse_entity(response: HttpResponse) -> Entity:
     element = root.find(f"Get{kind}Result/{kind}")
     if element is None:
         raise LoginRefused("IAM returned no role or user")
-    tags = {_text(member, "Key"): _text(member, "Value") for member in element.findall("Tags/member")}
+    # AWS allows spaces around the key and the value of a tag, and they make it another tag.
+    tags = {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in element.findall("Tags/member")}
     return Entity(
         _text(element, "Arn"), _text(element, f"{kind}Id"), _text(element, f"{kind}Name"), _text(element, "Path"), tags
     )

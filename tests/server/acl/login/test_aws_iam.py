@@ -287,3 +287,9 @@ def test_another_roles_details_are_refused() -> None:
             aws_iam.to_identity(chosen, caller, aws_iam.parse_entity(role_answer(unique_id=unique_id)))
     with pytest.raises(LoginRefused, match="IAM returned no role or user"):
         aws_iam.parse_entity(caller_answer(SESSION))
+
+
+def test_tags_keep_their_spaces() -> None:
+    tags = b"<Tags><member><Key> team</Key><Value>admin </Value></member></Tags>"
+    body = b"<GetRoleResponse><GetRoleResult><Role>" + tags + b"</Role></GetRoleResult></GetRoleResponse>"
+    assert aws_iam.parse_entity(HttpResponse(200, {}, body)).tags == {" team": "admin "}
