@@ -6,18 +6,15 @@ asymmetric signatures count, whatever the token's header says, so that no public
 
 import json
 import re
-import warnings
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
-from jwt.api_jws import PyJWS
+from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm, get_default_algorithms
 from jwt.exceptions import PyJWTError
 from jwt.utils import base64url_decode
-from jwt.warnings import InsecureKeyLengthWarning
 
 from model.go.json import JsonError, match_fields, parse_json
 from server.acl.login.errors import LoginRefused
@@ -37,13 +34,11 @@ _DISCOVERY_LEEWAY = 60
 """Seconds by which "not before" may be in the future when the issuer was found by discovery."""
 _LAST_TIME = 253402300799
 """The end of the year 9999, which no date can exceed."""
-_VERIFIER = PyJWS()
+_ALGORITHMS = get_default_algorithms()
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9_-]")
 _DIGITS = re.compile(r"[0-9]{1,18}")
 _MALFORMED = "square/go-jose: compact JWS format must have three parts"
 _FAILED = "square/go-jose/jwt: validation"
-# Key length is up to the operator who configured the keys.
-warnings.filterwarnings("ignore", category=InsecureKeyLengthWarning)
 
 
 class Key(NamedTuple):
@@ -111,12 +106,17 @@ def parse_token(text: str) -> Token:
         if invalid or len(part) % 4 == 1:
             raise LoginRefused(f"illegal base64 data at input byte {invalid.start() if invalid else len(part) - 1}")
     try:
-        parse_json(base64url_decode(text.partition(".")[0]))
-        header = _VERIFIER.decode_complete(text, options={"verify_signature": False})["header"]
-    except (JsonError, PyJWTError) as error:
+        header = parse_json(base64url_decode(text.partition(".")[0]), allow_trailing=False)
+    except JsonError as error:
         reason = str(error)[:200]
         raise LoginRefused("unexpected end of JSON input" if reason in ("EOF", "unexpected EOF") else reason) from None
-    if header.get("crit") is not None or "b64" in header:
+    if not isinstance(header, dict):
+        raise LoginRefused("the header must be a json object")
+    if not isinstance(header.get("kid"), str | None):
+        raise LoginRefused("the Key ID in the header must be a string")
+    if "b64" in header:
+        raise LoginRefused("unsupported b64 header")
+    if header.get("crit") is not None:
         raise LoginRefused("square/go-jose: unsupported crit header")
     return Token(text, _string(header.get("alg")), _string(header.get("kid")))
 
@@ -134,14 +134,15 @@ def _verify_signature(token: Token, keys: Iterable[PublicKey], algorithms: froze
     """Return the signed content of a token if one of the keys has signed it."""
     if algorithms is not None and token.algorithm not in algorithms:
         return None
+    header, payload, signature = token.text.split(".")
     for key in keys:
         if token.algorithm not in _algorithms_of(key):
             continue
         try:
-            verified = _VERIFIER.decode_complete(token.text, key, algorithms=[token.algorithm])
+            if _ALGORITHMS[token.algorithm].verify(f"{header}.{payload}".encode(), key, base64url_decode(signature)):
+                return base64url_decode(payload)
         except (PyJWTError, ValueError, TypeError, UnsupportedAlgorithm):
             continue
-        return bytes(verified["payload"])
     return None
 
 
