@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from mesh.naming import CaIdentity, Identity, SpiffeError, parse_identity, primary_uri
+from model.go.pem import compact_pem
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -78,7 +79,7 @@ def to_pkcs8(pem: str) -> str:
 def load_key(pem: str) -> PrivateKey:
     """Read a private key. Raises CertificateError."""
     try:
-        key = serialization.load_pem_private_key(pem.encode(), None)
+        key = serialization.load_pem_private_key(compact_pem(pem), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         raise CertificateError("no PEM-encoded data found") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
@@ -91,7 +92,7 @@ def load_certificate(pem: str) -> x509.Certificate:
     if len(pem) > MAX_PEM:
         raise CertificateError("certificate is too large")
     try:
-        return x509.load_pem_x509_certificate(pem.encode())
+        return x509.load_pem_x509_certificate(compact_pem(pem))
     except ValueError:
         raise CertificateError("no PEM-encoded data found") from None
 
@@ -101,7 +102,7 @@ def load_certificates(pem: str) -> list[x509.Certificate]:
     if len(pem) > MAX_PEM:
         raise CertificateError("certificate is too large")
     try:
-        return x509.load_pem_x509_certificates(pem.encode())
+        return x509.load_pem_x509_certificates(compact_pem(pem))
     except ValueError:
         raise CertificateError("no PEM-encoded data found") from None
 
@@ -347,14 +348,16 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, Identity]:
     if len(pem) > MAX_REQUEST:
         raise CertificateError(f"CSR is larger than {MAX_REQUEST} bytes")
     try:
-        request = x509.load_pem_x509_csr(pem.encode())
+        request = x509.load_pem_x509_csr(compact_pem(pem))
     except ValueError:
         raise CertificateError("no PEM-encoded data found") from None
     _check_key(request)
     try:
         if not request.is_signature_valid:
-            raise CertificateError("CSR is not signed by its own key")
+            raise CertificateError("CSR is not signed by its own key, or with SHA-1")
         names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except CertificateError:
+        raise
     except (InvalidSignature, UnsupportedAlgorithm, ValueError, x509.ExtensionNotFound):
         raise CertificateError("CSR SAN contains an invalid number of URIs: 0") from None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
@@ -369,6 +372,12 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, Identity]:
     return request, identity
 
 
+def check_curve(curve: ec.EllipticCurve, description: str) -> None:
+    """Raise CertificateError for a curve that Go does not know; `description` names the key in the error."""
+    if not any(curve.name == known.name for known in _CURVES.values()):
+        raise CertificateError(f"{description} is on the curve {curve.name}, not on P-224 to P-521")
+
+
 def _check_key(request: x509.CertificateSigningRequest) -> None:
     """Check that a request's key is of a supported kind and size, before anything is verified."""
     try:
@@ -376,8 +385,7 @@ def _check_key(request: x509.CertificateSigningRequest) -> None:
     except (UnsupportedAlgorithm, ValueError):
         raise CertificateError("the key of the CSR cannot be read") from None
     if isinstance(key, ec.EllipticCurvePublicKey):
-        if not any(isinstance(key.curve, type(curve)) for curve in _CURVES.values()):
-            raise CertificateError(f"the key of the CSR is on the curve {key.curve.name}, not on P-224 to P-521")
+        check_curve(key.curve, "the key of the CSR")
     elif not isinstance(key, rsa.RSAPublicKey):
         raise CertificateError("the key of the CSR must be ECDSA or RSA")
     elif key.key_size not in RSA_BITS:

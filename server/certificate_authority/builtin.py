@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from mesh import naming
 from mesh.identity import certificates
@@ -100,6 +101,8 @@ class BuiltinProvider:
         try:
             if settings.private_key:
                 key = certificates.load_key(settings.private_key)
+                if isinstance(key, ec.EllipticCurvePrivateKey):
+                    certificates.check_curve(key.curve, "the private key")
             else:
                 key = certificates.generate_key(settings.key_type, settings.key_bits)
             if settings.root_cert:

@@ -12,6 +12,7 @@ from cryptography.x509 import load_pem_x509_certificate
 
 from model.codec.wire import Name, Wire
 from model.go.durations import SECOND
+from model.go.pem import compact_pem
 from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.authorities import check_authorities
 from server.acl.login.errors import InvalidSettings
@@ -126,8 +127,12 @@ def _leeway(nanoseconds: int, default: int) -> int:
 
 def _parse_key(number: int, text: str) -> PublicKey:
     key = None
-    raw = text.encode("utf-8", "replace")
-    for load in (load_pem_public_key, lambda pem: load_pem_x509_certificate(pem).public_key()):
+    raw = compact_pem(text)
+    for load in (
+        load_pem_public_key,
+        lambda pem: load_pem_x509_certificate(pem).public_key(),
+        lambda pem: load_pem_public_key(pem.replace(b" CERTIFICATE-----", b" PUBLIC KEY-----")),  # Go ignores labels.
+    ):
         try:
             key = load(raw)
             break

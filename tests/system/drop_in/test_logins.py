@@ -172,3 +172,21 @@ def test_the_last_spelling_of_a_key_decides(server):
     questions = [{"Resource": "operator", "Access": access} for access in ("read", "write")]
     token = server.create_token('operator = "write"\nOperator = "read"')
     assert [row["Allow"] for row in server.call("POST", "internal/acl/authorize", questions, token)] == [True, False]
+
+
+@pytest.mark.parametrize(("key_id", "status"), [(None, 200), (1, 500)])
+def test_the_key_id_of_a_jwt_may_be_null(server, key_id, status):
+    name = str(uuid.uuid4())
+    server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": {"JWTValidationPubKeys": [pem(rsa_key())]}})
+    server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": "web"})
+    parts = ({"alg": "RS256", "kid": key_id}, usual(aud=None))
+    signed = b".".join(jwt.utils.base64url_encode(json.dumps(part).encode()) for part in parts)
+    signature = jwt.utils.base64url_encode(jwt.get_algorithm_by_name("RS256").sign(signed, rsa_key()))
+    login = {"AuthMethod": name, "BearerToken": (signed + b"." + signature).decode()}
+    assert server.send("POST", "acl/login", login, "").status == status
+
+
+@pytest.mark.parametrize(("old", "new"), [("\n", "\n\n"), ("PUBLIC KEY", "CERTIFICATE")])
+def test_a_public_key_may_have_blank_lines_or_the_label_of_a_certificate(server, old, new):
+    config = {"JWTValidationPubKeys": [pem(rsa_key()).replace(old, new)]}
+    server.put("acl/auth-method", {"Name": str(uuid.uuid4()), "Type": "jwt", "Config": config})

@@ -1,0 +1,6 @@
+"""PEM as Go reads it."""
+
+
+def compact_pem(text: str) -> bytes:
+    """Return a text without its blank lines, which Go skips and `cryptography` takes for the end of headers."""
+    return b"".join(line for line in text.encode("utf-8", "replace").splitlines(keepends=True) if line.strip())
