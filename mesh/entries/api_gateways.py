@@ -33,6 +33,7 @@ from mesh.hosts import ANY, is_gateway_host
 from mesh.ranges import check_client_address
 from mesh.services.ports import port_problem
 from model.errors import RpcError
+from model.go.pem import compact_pem
 from model.kinds import EntryKind
 from model.namespaces import resolve
 from model.structs.api_gateway import (
@@ -394,14 +395,9 @@ def _condition_problem(condition: HTTPHeaderMatch | HTTPQueryMatch, kinds: Seque
     )
 
 
-def remove_blank_lines(pem: str) -> str:
-    """Return PEM text without blank lines, since Envoy takes the lines before one for a block's headers."""
-    return "".join(line for line in pem.splitlines(keepends=True) if line.strip())
-
-
 def _find_pem_block(text: str, label: str) -> bytes:
     """Return the first block of a kind, or nothing. Envoy reads it only if its markers have lines of their own."""
-    lines = [line.rstrip() for line in remove_blank_lines(text).split("\n")]
+    lines = [line.rstrip() for line in compact_pem(text).decode().split("\n")]
     markers = [number for number, line in enumerate(lines) if line.startswith("-----") and f" {label}-----" in line]
     if len(markers) < 2 or not all(_PEM_MARKER.fullmatch(lines[number]) for number in markers[:2]):
         return b""

@@ -13,6 +13,7 @@ from cryptography.x509 import load_pem_x509_certificate
 
 from model.codec.wire import Name, Wire
 from model.go.durations import SECOND
+from model.go.pem import compact_pem
 from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.authorities import check_authorities
 from server.acl.login.errors import InvalidSettings
@@ -128,7 +129,7 @@ def _leeway(nanoseconds: int, default: int) -> int:
 
 def _parse_key(number: int, text: str) -> PublicKey:
     key = None
-    raw = text.encode("utf-8", "replace")
+    raw = compact_pem(text)
     as_key, as_certificate = (_PEM_LABEL.sub(rb"\1%s-----" % label, raw) for label in (b"PUBLIC KEY", b"CERTIFICATE"))
     for load, pem in (
         (load_pem_public_key, raw),
