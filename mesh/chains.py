@@ -7,7 +7,6 @@ into other namespaces: arguments have them in stored form, chains and targets sp
 Source: recorded chains and error texts of Consul 1.16.
 """
 
-import math
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
@@ -20,6 +19,7 @@ from mesh.load_balancers import HASHING
 from mesh.localities import NEAR_FIRST
 from mesh.lookup import Lookup, WithoutNamespaces, referred_namespace
 from mesh.sameness import find_members
+from mesh.weights import multiply_weights
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
@@ -706,7 +706,7 @@ def _combine_splits(outer: ServiceSplit, inner: DiscoverySplit) -> DiscoverySpli
             request_headers=merge_header_modifiers(outer.request_headers, definition.request_headers),
             response_headers=merge_header_modifiers(definition.response_headers, outer.response_headers),
         ),
-        weight=math.floor(outer.weight * inner.weight + 0.5) / 100,
+        weight=multiply_weights(outer.weight, inner.weight),
         next_node=inner.next_node,
     )
 

@@ -7,9 +7,7 @@ Source: error texts as recorded from Consul 1.16, lists of allowed values from i
 """
 
 import functools
-import math
 import re
-import struct
 from collections.abc import Sequence
 
 import msgspec
@@ -28,6 +26,7 @@ from mesh.load_balancers import check_balancer
 from mesh.localities import BY_LOCALITY, check_localities
 from mesh.ranges import count_problem
 from mesh.services.ports import port_problem
+from mesh.weights import to_hundredths
 from model.errors import NamespacesDisabled, RpcError
 from model.filter import FilterError
 from model.filter.grammar import parse as parse_filter
@@ -253,7 +252,7 @@ def normalize_splitter(entry: routing.ServiceSplitterConfigEntry) -> routing.Ser
     require_name(entry.name)
     if not entry.splits:
         raise RpcError("no splits configured")
-    splits = [msgspec.structs.replace(split, weight=_to_hundredths(split.weight) / 100) for split in entry.splits]
+    splits = [msgspec.structs.replace(split, weight=to_hundredths(split.weight) / 100) for split in entry.splits]
     destinations = set()
     for split in splits:
         _check_weight(split.weight)
@@ -268,21 +267,10 @@ def normalize_splitter(entry: routing.ServiceSplitterConfigEntry) -> routing.Ser
                 f'namespace="{destination[2]}", partition="{destination[3]}"'
             )
         destinations.add(destination)
-    total = sum(_to_hundredths(split.weight) for split in splits)
+    total = sum(to_hundredths(split.weight) for split in splits)
     if total != 100_00:
         raise RpcError(f"the sum of all split weights must be 100, not {total / 100:f}")
     return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_SPLITTER, splits=splits)
-
-
-def _to_hundredths(weight: float) -> int:
-    """Return a weight in hundredths, halves rounded up, in the single precision of weights on the wire."""
-    weight = min(max(weight, -1000.0), 1000.0)  # Far beyond the valid range, but safe from overflow.
-    return math.floor(_to_single_precision(_to_single_precision(weight) * 100) + 0.5)
-
-
-def _to_single_precision(number: float) -> float:
-    rounded: float = struct.unpack("f", struct.pack("f", number))[0]
-    return rounded
 
 
 def _check_weight(weight: float) -> None:

@@ -204,3 +204,11 @@ def test_inline_bytes_may_be_plain_pem(server):
 def test_peering_through_gateways_is_shown_while_it_is_off(server):
     server.put("config", {"Kind": "mesh", "Peering": {}})
     assert server.get("config/mesh/mesh")["Peering"] == {"PeerThroughMeshGateways": False}
+
+
+def test_nested_weights_are_rounded_in_single_precision(server):
+    for name, shares in (("halves", {"left": 50, "right": 50}), ("nested", {"halves": 99.99, "rest": 0.01})):
+        splits = [{"Service": service, "Weight": weight} for service, weight in shares.items()]
+        server.write_entry("service-splitter", name, Splits=splits)
+    chain = server.get("discovery-chain/nested")["Chain"]
+    assert [split["Weight"] for split in chain["Nodes"][chain["StartNode"]]["Splits"]] == [50, 50, 0.01]
