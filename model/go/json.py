@@ -503,7 +503,7 @@ def free_form_from_json(value: Any) -> Any:
 
 def _parse_duration_value(value: Any, path: str) -> int:
     if value.__class__ is str:
-        if value == "":
+        if value == "" and not path.endswith(".ExpirationTTL"):  # An unset variable must not make a token permanent.
             return 0
         try:
             return parse_duration(value)

@@ -17,7 +17,7 @@ UTC_OFFSET = -1
 """The offset value by which Go marks UTC (as opposed to a local zone whose offset happens to be 0)."""
 
 _RFC3339 = re.compile(
-    r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.(\d{1,12}))?(?:([Zz])|([+-])(\d\d):(\d\d))", re.ASCII
+    r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,12}))?(?:([Zz])|([+-])(\d\d):(\d\d))", re.ASCII
 )
 
 

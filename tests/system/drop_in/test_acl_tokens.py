@@ -129,3 +129,12 @@ def test_a_local_token_is_anonymous_in_other_datacenters(primary, secondary):
     secret = primary.put("acl/token", {"Local": True, "Policies": [{"Name": "global-management"}]})["SecretID"]
     assert primary.get("catalog/nodes?dc=dc2") != []
     assert primary.get("catalog/nodes?dc=dc2", token=secret) == []
+
+
+def test_an_empty_lifetime_is_refused(primary):
+    assert primary.send("PUT", "acl/token", {"ExpirationTTL": ""}).status == 400
+
+
+def test_an_expiration_time_may_have_a_decimal_comma(primary):
+    token = primary.put("acl/token", {"ExpirationTime": "2100-01-01T00:00:00,500000000+02:00"})
+    assert token["ExpirationTime"] == "2100-01-01T00:00:00.5+02:00"
