@@ -33,6 +33,7 @@ from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
 from mesh.envoy.http.jwt import (
     CLAIM_HEADERS,
     CLAIM_ROUTES,
+    accept_loose_keys,
     jwt_authentication,
     key_clusters,
     limit_clock_skew,
@@ -178,7 +179,9 @@ def translate_snapshot(
     if authorizations or (by_route and snapshot.routes):
         everywhere = {name for item in authorizations for name in item.policy_providers}
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations), everywhere)
-        limit_clock_skew(config, {name for item in authorizations for name in item.exact_providers})
+        exact = {name for item in authorizations for name in item.exact_providers}
+        limit_clock_skew(config, exact)
+        accept_loose_keys(config, issuers, exact)
         if by_route and any(_matches_claims(table) for table in snapshot.routes):
             if release >= CLAIM_ROUTES:
                 route_by_claims(config)

@@ -30,7 +30,14 @@ from mesh.requests import HeaderMatch, JwtRequirement
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
-from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTLocation, JWTProviderConfigEntry, RemoteJWKS
+from model.structs.jwt import (
+    JSONWebKeySet,
+    JWKSTLSCertTrustedCA,
+    JWTLocation,
+    JWTProviderConfigEntry,
+    LocalJWKS,
+    RemoteJWKS,
+)
 
 FILTER = "envoy.filters.http.jwt_authn"
 REQUIREMENT = "tokens"
@@ -54,6 +61,10 @@ _PREFLIGHT = {
 }
 _WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
 """Expressions for a word that matches a pattern, by its kind."""
+_LOOSE_JSON = re.compile(
+    r"""["](?:[^"\\]|\\.)*+"?|'(?P<quoted>[^'"\\]*+)'|\b(?P<bare>\w++)(?=\s*+:)|(?P<comma>,)(?=\s*+[]}])"""
+)
+"""Strings, and the forms that Envoy reads beyond JSON: single quotes, keys without quotes, and final commas."""
 
 
 def _decode_entry(provider: JwtProvider) -> JWTProviderConfigEntry | None:
@@ -174,6 +185,25 @@ def limit_clock_skew(config: Message, providers: Collection[str]) -> None:
             provider.clock_skew_seconds = min(provider.clock_skew_seconds, _EXACT_CLOCK_SKEW)
 
 
+def accept_loose_keys(config: Message, providers: Sequence[JwtProvider], names: Collection[str]) -> None:
+    """Give the named providers their inline keys even if these are not strict JSON, as Consul does."""
+    written = {_payload_key(provider.name): provider for provider in providers if provider.name in names}
+    for message in config.providers.values():
+        if message.local_jwks.inline_string != _NO_KEYS or message.payload_in_metadata not in written:
+            continue
+        entry = _decode_entry(written[message.payload_in_metadata])
+        if entry is not None and entry.json_web_key_set is not None and entry.json_web_key_set.local is not None:
+            text = _LOOSE_JSON.sub(_to_strict_json, _inline_keys(entry.json_web_key_set.local))
+            if _has_keys(text):
+                message.local_jwks.inline_string = text
+
+
+def _to_strict_json(match: re.Match[str]) -> str:
+    if match.lastgroup is None:
+        return match[0]
+    return "" if match.lastgroup == "comma" else f'"{match[match.lastgroup]}"'
+
+
 def refuse_all_requests(config: Message) -> None:
     """Make the filter refuse every request, for an Envoy that would let callers forge the headers with claims."""
     config.Clear()
@@ -187,14 +217,18 @@ def verifying_route() -> Message:
     return config_pb2.PerRouteConfig(requirement_name=REQUIREMENT)
 
 
-def _has_keys(entry: JWTProviderConfigEntry) -> bool:
-    """Return whether any token can be valid. With invalid inline keys, Envoy would reject the whole listener."""
-    keys = entry.json_web_key_set.local if entry.json_web_key_set is not None else None
-    if keys is None or keys.filename:
-        return True
+def _inline_keys(keys: LocalJWKS) -> str:
+    """Return the text of an inline key set, or "" if it is not base64."""
     try:
-        rows = json.loads(base64.b64decode(keys.jwks))["keys"]
-        return any(map(_is_key, rows))
+        return base64.b64decode(keys.jwks).decode("utf-8", "replace")
+    except ValueError:
+        return ""
+
+
+def _has_keys(text: str) -> bool:
+    """Return whether any token can be valid. With invalid inline keys, Envoy would reject the whole listener."""
+    try:
+        return any(map(_is_key, json.loads(text)["keys"]))
     except (ValueError, TypeError, KeyError):
         return False
 
@@ -240,10 +274,9 @@ def _provider_message(entry: JWTProviderConfigEntry) -> Message:
         message.remote_jwks.CopyFrom(_remote_keys(entry.name, keys.remote))
     elif keys.local is not None and keys.local.filename:
         message.local_jwks.filename = keys.local.filename
-    elif not _has_keys(entry):
-        message.local_jwks.inline_string = _NO_KEYS
     elif keys.local is not None:
-        message.local_jwks.inline_string = base64.b64decode(keys.local.jwks).decode("utf-8", "replace")
+        text = _inline_keys(keys.local)
+        message.local_jwks.inline_string = text if _has_keys(text) else _NO_KEYS
     return message
 
 

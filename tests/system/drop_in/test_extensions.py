@@ -32,7 +32,7 @@ def mesh(server):
 @pytest.fixture(scope="module")
 def ports(mesh):
     """The upstreams of `web`."""
-    names = ("vault", "checked", "cached", "lenient", "versioned", "reversed")
+    names = ("vault", "checked", "cached", "lenient", "versioned", "reversed", "loose")
     ports = dict(zip(names, free_ports(len(names)), strict=True))
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
     mesh.service("web", proxy={"Upstreams": upstreams})
@@ -158,6 +158,18 @@ def test_an_expired_token_is_valid_for_at_most_another_minute(server, mesh, port
     mesh.service("lenient")
     until(lambda: ask(ports["lenient"], authorization=sign())[0] == 200)
     assert ask(ports["lenient"], authorization=sign(exp=time.time() - 300))[0] == 403
+
+
+def test_inline_keys_need_not_be_strict_json(server, mesh, ports):
+    provider, sign = issuer("loose")
+    keys = base64.b64decode(provider["JSONWebKeySet"]["Local"]["JWKS"])
+    loose = keys.replace(b'"keys"', b"keys").replace(b'"kty"', b"'kty'").replace(b"}]", b"},]")
+    server.put("config", {**provider, "JSONWebKeySet": {"Local": {"JWKS": base64.b64encode(loose).decode()}}})
+    sources = [{"Name": "web", "Action": "allow"}]
+    server.write_entry("service-intentions", "loose", JWT={"Providers": [{"Name": "loose"}]}, Sources=sources)
+    mesh.service("loose")
+    until(lambda: ask(ports["loose"], authorization=sign())[0] == 200)
+    assert ask(ports["loose"])[0] == 403
 
 
 def test_a_sidecar_applies_an_extension_whatever_versions_it_names(server, mesh, ports):
