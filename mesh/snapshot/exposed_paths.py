@@ -1,7 +1,7 @@
 """The listeners of a sidecar outside the mesh, each for one path, as health checks and metrics need them."""
 
 from mesh import naming
-from mesh.requests import DirectResponse, RequestMatch, Route, VirtualHost, WeightedCluster
+from mesh.requests import DirectResponse, HeaderMatch, RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.validation import HTTP_PROBE, HTTPS_PROBE
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address, is_ip_address
@@ -21,6 +21,7 @@ from mesh.snapshot.settings import find_bind_address
 from model.structs.catalog import ExposePath
 
 _HTTP2 = ("http2", "grpc")
+_GRPC = HeaderMatch("content-type", prefix="application/grpc")
 _UNVERIFIED = ClientTls("", mesh=False, versions=TlsVersions(maximum="TLSv1_3"))
 """The kubelet accepts any certificate."""
 _NO_PROBE = Route((), direct_response=DirectResponse(503, "the probe has not run"))
@@ -40,17 +41,26 @@ def add_exposed_paths(draft: Draft) -> None:
 
 
 def _add_path(draft: Draft, path: ExposePath, port: int) -> None:
-    cluster, protocol = draft.local_cluster_name(""), draft.protocol(path.protocol.lower() or "http")
+    own_cluster, protocol = draft.local_cluster_name(""), draft.protocol(path.protocol.lower() or "http")
+    cluster, own_protocol = own_cluster, draft.clusters[own_cluster].protocol
     # The service's own cluster may not be known to speak HTTP/2, and a call through it may wake the service.
-    lacks_http2 = protocol in _HTTP2 and draft.clusters[cluster].protocol not in _HTTP2
-    if port != draft.service.proxy.local_service_port or lacks_http2 or draft.registration.activator_ports:
+    lacks_http2 = protocol in _HTTP2 and own_protocol not in _HTTP2
+    is_separate = port != draft.service.proxy.local_service_port or bool(draft.registration.activator_ports)
+    if is_separate or lacks_http2:
         cluster = naming.exposed_cluster(port)
         local, source = local_endpoint(draft, port)
         timeout = draft.settings.milliseconds("local_connect_timeout_ms") or 5.0
         draft.add_cluster(
             Cluster(cluster, "", "static", (local,), protocol=protocol, connect_timeout=timeout, source_address=source)
         )
-    _add_listener(draft, path, Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path)), protocol)
+    routes = [Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path))]
+    if lacks_http2 and own_protocol == "http" and not is_separate:
+        # The service may speak only HTTP/1.1, so it gets HTTP/2 only for gRPC, which works with nothing else.
+        routes = [
+            Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path, headers=(_GRPC,))),
+            Route((WeightedCluster(own_cluster),), RequestMatch(path_exact=path.path)),
+        ]
+    _add_listener(draft, path, tuple(routes), protocol)
 
 
 def _add_probe(draft: Draft, path: ExposePath, port: int) -> None:
@@ -63,14 +73,14 @@ def _add_probe(draft: Draft, path: ExposePath, port: int) -> None:
         draft.add_cluster(Cluster(name, "", "original-destination", tls=tls, source_address=source, is_for_probes=True))
     addresses = tuple(filter(None, (local.address, local.alternative)))
     probe = Probe(path.path, port, path.protocol.lower() == HTTPS_PROBE, addresses)
-    _add_listener(draft, path, _NO_PROBE, draft.protocol("http"), probe)
+    _add_listener(draft, path, (_NO_PROBE,), draft.protocol("http"), probe)
 
 
 def _add_listener(
-    draft: Draft, path: ExposePath, route: Route, protocol: AppProtocol, probe: Probe | None = None
+    draft: Draft, path: ExposePath, routes: tuple[Route, ...], protocol: AppProtocol, probe: Probe | None = None
 ) -> None:
     table = naming.exposed_routes(path.path, path.listener_port)
-    draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),))
+    draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), routes),))
     name = naming.exposed_listener(path.path, draft.inbound_address, path.listener_port)
     sources = _agent_addresses(draft) if path.parsed_from_check else ()
     chain = FilterChain(HttpProxy(table, protocol, probe=probe), table, sources=sources)

@@ -265,3 +265,11 @@ def test_a_peer_decides_the_protocol_of_its_service(shared_lab, server, mesh):
         mesh.service("near", proxy={"Upstreams": [upstream | {"Config": {"protocol": "http"}}]})
         until(lambda: ask(port) == (200, "far"))
         assert "x-request-id" not in service.headers
+
+
+def test_a_path_exposed_with_http2_reaches_a_service_with_http1(mesh):
+    (port,) = free_ports(1)
+    with serve() as service:
+        path = {"Path": "/up", "ListenerPort": port, "LocalPathPort": service.server_port, "Protocol": "http2"}
+        mesh.service("exposed", port=service.server_port, proxy={"Expose": {"Paths": [path]}}, Address="127.0.0.1")
+        until(lambda: ask(port, "/up")[0] == 200)
