@@ -122,6 +122,12 @@ def _without_conflicting_id(catalog: Catalog, request: RegisterRequest) -> Regis
     return request
 
 
+def lacks_node_ids(catalog: Catalog, rows: Iterable[CheckServiceNode]) -> bool:
+    """Return whether one of the exported nodes was imported without its ID, because of a conflict."""
+    imported = (catalog.node(row.node.node) for row in rows if row.node is not None and row.node.id)
+    return any(node is not None and not node.id for node in imported)
+
+
 def _remove_other_checks(catalog: Catalog, request: RegisterRequest) -> Iterator[Change]:
     """Yield the removals of an instance's checks that its registration lacks."""
     assert request.service is not None

@@ -64,6 +64,7 @@ from server.leader.imports import (
     diff_service,
     identify_service,
     is_exported,
+    lacks_node_ids,
     remove_all_but,
     remove_empty_nodes,
 )
@@ -481,6 +482,8 @@ class PeerStream:
         changes = diff_service(catalog, peer, name, rows, self._shares_namespaces, invalid.append)
         await apply_changes(self._context, changes)
         await apply_changes(self._context, remove_empty_nodes(catalog, peer))
+        if lacks_node_ids(catalog, rows):  # The removals may have freed the ID of a renamed node.
+            await apply_changes(self._context, diff_service(catalog, peer, name, rows, self._shares_namespaces))
         if invalid:
             raise InvalidExport(f"{len(invalid)} of {len(rows)} instances are left out: {invalid[0]}")
 

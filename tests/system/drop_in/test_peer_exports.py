@@ -143,6 +143,16 @@ def test_a_renamed_node_keeps_its_imports(exporter, importer):
         until(lambda node=node: [row["Node"]["Node"] for row in imported(importer, "moved")] == [node])
 
 
+def test_a_renamed_node_keeps_its_id(exporter, importer):
+    def read_nodes():
+        return [(row["Node"]["Node"], row["Node"]["ID"]) for row in imported(importer, "renamed")]
+
+    node_id = "7e57ab1e-0000-4000-8000-000000000003"
+    for node in ("earlier", "later"):
+        register(exporter, "renamed", node, ID=node_id)
+        until(lambda node=node: read_nodes() == [(node, node_id)])
+
+
 def test_a_deleted_check_no_longer_counts(exporter, importer):
     register(exporter, "checked", Check={"Name": "up", "ServiceID": "checked", "Status": "critical"})
     until(lambda: imported(importer, "checked") and not imported(importer, "checked", "&passing"))
