@@ -86,7 +86,7 @@ def open_catalog(
 ) -> tuple[CatalogTables, Authorizer]:
     """Return the tables that a read is about, and the caller's permissions for their rows. Raises RpcError."""
     namespace, authz = scope(context, args, args.namespace, may_be_any)
-    store, peer = context.fsm.store, args.peer_name
+    store, peer = context.fsm.store, args.peer_name.lower()  # Peerings have their names in lower case.
     return store.catalog.for_peer(peer).within(namespace), rights_for_peer(store, authz, peer, watch)
 
 

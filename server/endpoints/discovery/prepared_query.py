@@ -311,7 +311,7 @@ def _find_healthy(context: Context, service: ServiceQuery, authz: Authorizer) ->
     """Return the healthy instances that a query matches, in random order, and whether the token hid some."""
     check_name(service.namespace)  # A template may have taken it from the caller.
     namespace = stored(service.namespace)
-    catalog = context.fsm.store.catalog.for_peer(service.peer).within(namespace)
+    catalog = context.fsm.store.catalog.for_peer(service.peer.lower()).within(namespace)
     if service.connect:
         instances, _ = connect_instances(context.fsm.store, ServiceRef(service.service, namespace), None, service.peer)
     else:

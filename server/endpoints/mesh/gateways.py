@@ -43,7 +43,7 @@ def connect_instances(
     A service that was imported from a `peer` is reached through that peer's gateways.
     """
     if peer:
-        return store.catalog.for_peer(peer).within(service.namespace).connect_instances(service.name, watch)
+        return store.catalog.for_peer(peer.lower()).within(service.namespace).connect_instances(service.name, watch)
     instances, index = store.catalog.within(service.namespace).connect_instances(service.name, watch)
     for gateway in store.gateways.terminating_gateways(service, watch):
         rows, gateway_index = store.catalog.within(gateway.namespace).service_instances(gateway.name, watch)

@@ -185,3 +185,15 @@ def test_a_client_agent_manages_peerings(lab, tmp_path):
         client.until(lambda: client.get("peering/far")["StreamStatus"]["ImportedServices"] == ["web"])
         assert client.get("peering/far")["StreamStatus"]["LastReceive"]
         assert client.send("POST", "peering/establish", request).status == 403
+
+
+def test_reads_of_imports_ignore_the_case_of_the_peer(lab):
+    server, peer = lab.start_server(), lab.start_server(datacenter="far")
+    peer.put("catalog/register", {"Node": "host", "Address": "127.0.0.1", "Service": {"Service": "db"}})
+    establish_peering(server, peer)
+    peer.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "dc1"}]}])
+    until(lambda: server.get("health/service/db?peer=far"))
+    assert server.get("health/service/db?peer=Far")
+    for name, fields in {"direct": {"Peer": "Far"}, "failover": {"Failover": {"Targets": [{"Peer": "Far"}]}}}.items():
+        server.call("POST", "query", {"Name": name, "Service": {"Service": "db", **fields}})
+        assert server.get(f"query/{name}/execute")["Nodes"], name
