@@ -205,3 +205,15 @@ def test_a_renamed_or_replaced_node_is_imported_with_its_id(lab):
     register("new", 1)
     exporter.put("catalog/deregister", {"Node": "new"})
     register("new", 2)
+
+
+def test_reads_of_imports_ignore_the_case_of_the_peer(lab):
+    server, peer = lab.start_server(), lab.start_server(datacenter="far")
+    peer.put("catalog/register", {"Node": "host", "Address": "127.0.0.1", "Service": {"Service": "db"}})
+    establish_peering(server, peer)
+    peer.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "dc1"}]}])
+    until(lambda: server.get("health/service/db?peer=far"))
+    assert server.get("health/service/db?peer=Far")
+    for name, fields in {"direct": {"Peer": "Far"}, "failover": {"Failover": {"Targets": [{"Peer": "Far"}]}}}.items():
+        server.call("POST", "query", {"Name": name, "Service": {"Service": "db", **fields}})
+        assert server.get(f"query/{name}/execute")["Nodes"], name
