@@ -180,7 +180,9 @@ def _is_utf8(name: str) -> bool:
 
 
 def prepare_check(check: HealthCheck, node: str) -> HealthCheck:
-    """Return a check as it is stored: with an ID and its node."""
+    """Return a check as it is stored: with an ID and its node, and without a negative limit for its output."""
+    if check.definition.output_max_size < 0:  # Agents of Consul could not decode any response with this check.
+        check = msgspec.structs.replace(check, definition=msgspec.structs.replace(check.definition, output_max_size=0))
     return msgspec.structs.replace(check, check_id=check.check_id or check.name, node=check.node or node)
 
 

@@ -255,3 +255,13 @@ def test_a_check_gets_the_type_of_its_definition(server, node, definition, kind)
 def test_empty_parts_of_the_metadata_for_peers_are_omitted(server, node):
     register(server, node, Service={"Service": node, "Connect": {"PeerMeta": {"Protocol": "tcp"}}})
     assert server.get(f"catalog/service/{node}")[0]["ServiceConnect"] == {"PeerMeta": {"Protocol": "tcp"}}
+
+
+@pytest.mark.parametrize("path", ["catalog/register", "txn"])
+def test_a_negative_limit_for_the_output_of_a_check_is_never_stored(server, node, path):
+    check = {"Node": node, "CheckID": "disk", "Name": "disk"}
+    register(server, node, Check=check)
+    check["Definition"] = {"OutputMaxSize": -1}
+    body = [{"Check": {"Verb": "set", "Check": check}}] if path == "txn" else registration(node, Check=check)
+    assert server.send("PUT", path, body).status in (200, 400)
+    assert [stored["Definition"] for stored in server.get(f"health/node/{node}")] == [{}]
