@@ -328,7 +328,7 @@ def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Wat
         raise RpcError("Expected exactly one gateway name")
     authz.require("service", "read", names[0].name)
     links, index = services_behind(store, ServiceRef(names[0].name, namespace), watch)
-    services = [link.service for link in links if can_read(authz, link.service)]
+    services = [link.service for link in links]
     destinations = {side for item in services for side in (item, ServiceRef(WILDCARD, item.namespace))}
     matches, index = [], max(index, store.config_entries.index_in())
     for within in {item.namespace for item in services}:

@@ -65,6 +65,14 @@ def test_the_intentions_behind_a_gateway_need_permission(server, level, count):
     assert len(server.get("internal/ui/gateway-intentions/exit", token)) == count
 
 
+def test_a_gateway_reads_its_own_intentions_to_a_service_that_it_may_not_read(server):
+    server.write_entry("ingress-gateway", "door", Listeners=[{"Port": 9000, "Services": [{"Name": "blog"}]}])
+    sources = [{"Name": "door", "Action": "allow"}, {"Name": "shop", "Action": "allow"}]
+    server.write_entry("service-intentions", "blog", Sources=sources)
+    token = server.create_token('service "door" { policy = "read" }')
+    assert [row["SourceName"] for row in server.get("internal/ui/gateway-intentions/door", token)] == ["door"]
+
+
 def test_the_recovery_token_does_not_inherit_the_default_policy(lab):
     acl = acl_settings({"agent_recovery": "rescue"}, default_policy="allow")
     server = lab.start_server(acl=acl)
