@@ -72,7 +72,8 @@ KEYS: dict[str, tuple[object, str]] = {
         "extend-cache",
         "How a client agent, or a server in another datacenter, treats a token while no server responds: "
         "`extend-cache` uses cached permissions, and `async-cache` also while it refreshes them; `deny` and `allow` "
-        "apply to every request.",
+        "apply to every request, "
+        "except that with `allow` a client agent keeps the last result for a token that it has resolved before.",
     ),
     "acl.enable_key_list_policy": (False, "Requires the `list` permission to list the keys below a prefix."),
     "acl.enable_token_persistence": (
