@@ -360,7 +360,8 @@ class ProxySnapshots:
                 self._release(handle)
                 self._composer.compose_soon(follower)
                 return
-            if composition.snapshot is not None or not (new_answers := self._read(handle, missing)):
+            # Even a whole snapshot may gain from replies that others have got, and that would cause no notification.
+            if not (new_answers := self._read(handle, missing)):
                 break
             answers |= new_answers
         if self._withdraw_if_outlived(proxy, handle):

@@ -279,6 +279,13 @@ class Draft:
             return None
         return result
 
+    def request(self, dependency: Dependency[T]) -> T | None:
+        """Return the result of a dependency that the snapshot does not wait for; None while there is none."""
+        charge(10)
+        self.dependencies.add(dependency)
+        result: T | Unavailable | None = self.results.get(dependency)
+        return None if isinstance(result, Unavailable) else result
+
     def has_gate(self, name: str, if_unknown: bool) -> bool:
         """Return whether one of the `GATES_OF_PROXIES` is enabled. Consul's servers name no features."""
         features = self.require(EnabledFeatures(self.datacenter))

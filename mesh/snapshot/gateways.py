@@ -38,7 +38,7 @@ from mesh.snapshot.dependencies import (
 )
 from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT, exposes_servers, is_address
-from mesh.snapshot.mesh_gateways import FederatedGateways, Gateways
+from mesh.snapshot.mesh_gateways import Gateways, find_federated_gateways
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -349,9 +349,8 @@ def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] |
     """Yield the other datacenters and their mesh gateways."""
     local_datacenter = draft.datacenter
     if exposes_servers(draft.service):  # Remote servers are unreachable until this gateway routes there.
-        for remote in draft.require(FederatedGateways(local_datacenter)) or ():
-            if remote.datacenter != local_datacenter:
-                yield remote.datacenter, remote.all
+        for remote in find_federated_gateways(draft):
+            yield remote.datacenter, remote.all
         return
     for datacenter in draft.require(Datacenters()) or ():
         if datacenter != local_datacenter:
@@ -378,11 +377,10 @@ def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
         draft.add_cluster(Cluster(name, connect_timeout=timeout), (endpoint,))
     draft.add_cluster(Cluster(shared_name, connect_timeout=timeout), tuple(endpoint for _, endpoint in servers))
     chains = []
-    for remote in draft.require(FederatedGateways(local_datacenter)) or ():
-        if remote.datacenter != local_datacenter:
-            name = naming.servers_name(remote.datacenter, domain)
-            draft.add_cluster(_remote_cluster(draft, name, timeout), remote.to_servers)
-            chains.append(_datacenter_chain(remote.datacenter, name))
+    for remote in find_federated_gateways(draft):
+        name = naming.servers_name(remote.datacenter, domain)
+        draft.add_cluster(_remote_cluster(draft, name, timeout), remote.to_servers)
+        chains.append(_datacenter_chain(remote.datacenter, name))
     return chains
 
 

@@ -1,12 +1,12 @@
 """The mesh gateways through which proxies reach other datacenters and peers."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
 from mesh.requests import Part
 from mesh.services.stopped_agents import ignore_stopping
-from mesh.snapshot.dependencies import Dependency, Instances
+from mesh.snapshot.dependencies import Datacenters, Dependency, Instances
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import endpoints_of, exposes_servers, failing_endpoints
 from mesh.snapshot.parts import Endpoint
@@ -52,6 +52,28 @@ class RemoteGateways(Part, frozen=True):
     datacenter: str
     all: tuple[Endpoint, ...] | None = ()
     to_servers: tuple[Endpoint, ...] | None = ()
+    index: int = 0
+    """That of the latest registration among them, in their own datacenter's log."""
+
+
+def _describe_gateways(datacenter: str, rows: Sequence[CheckServiceNode]) -> RemoteGateways:
+    to_services = _choose_gateways(rows, wan=True)
+    to_servers = _choose_gateways([row for row in rows if exposes_servers(row.service)], wan=True)
+    index = max((row.service.modify_index for row in rows if row.service is not None), default=0)
+    return RemoteGateways(datacenter, to_services.endpoints, to_servers.endpoints, index)
+
+
+class RegisteredGateways(Dependency[RemoteGateways], frozen=True):
+    """The mesh gateways of another datacenter, as its own catalog has them."""
+
+    method = Gateways.method
+    datacenter: str
+
+    def request(self) -> Query:
+        return Gateways(self.datacenter).request()
+
+    def extract(self, reply: IndexedNodesWithGateways) -> RemoteGateways:
+        return _describe_gateways(self.datacenter, reply.nodes or ())
 
 
 class FederatedGateways(Dependency[tuple[RemoteGateways, ...]], frozen=True):
@@ -66,12 +88,26 @@ class FederatedGateways(Dependency[tuple[RemoteGateways, ...]], frozen=True):
         return DCSpecificRequest(datacenter=self.datacenter)
 
     def extract(self, reply: DatacenterIndexedCheckServiceNodes) -> tuple[RemoteGateways, ...]:
-        result = []
-        for datacenter, rows in sorted((reply.datacenter_nodes or {}).items()):
-            to_services = _choose_gateways(rows or (), wan=True)
-            to_servers = _choose_gateways([row for row in rows or () if exposes_servers(row.service)], wan=True)
-            result.append(RemoteGateways(datacenter, to_services.endpoints, to_servers.endpoints))
-        return tuple(result)
+        states = sorted((reply.datacenter_nodes or {}).items())
+        return tuple(_describe_gateways(datacenter, rows or ()) for datacenter, rows in states)
+
+
+def find_federated_gateways(draft: Draft) -> Iterator[RemoteGateways]:
+    """Yield the gateways of the other datacenters, for a gateway that leads to their servers.
+
+    Federation states change only while the primary datacenter is up, so each datacenter is asked as well. Its reply is
+    not awaited, since it may have to pass this gateway.
+    """
+    states = {state.datacenter: state for state in draft.require(FederatedGateways(draft.datacenter)) or ()}
+    for datacenter in sorted({*states, *(draft.request(Datacenters()) or ())} - {draft.datacenter}):
+        state, registered = states.get(datacenter), draft.request(RegisteredGateways(datacenter))
+        if registered is not None and registered.all and (state is None or registered.index >= state.index):
+            # A rebuilt datacenter has lower indexes. Only the gateways of its state then lead to a newer reply.
+            known = (*(registered.to_servers or ()), *((state.to_servers or ()) if state is not None else ()))
+            by_address = {(endpoint.address, endpoint.port): endpoint for endpoint in known}
+            yield msgspec.structs.replace(registered, to_servers=tuple(by_address.values()))
+        elif state is not None:
+            yield state
 
 
 def through_gateways(draft: Draft, instances: Instances, datacenter: str) -> Instances:

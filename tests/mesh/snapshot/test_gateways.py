@@ -276,7 +276,7 @@ async def test_a_mesh_gateway_can_route_to_the_servers_of_all_datacenters(world:
         far.append(CheckServiceNode(node=Node(node=f"far{number}", address=f"192.0.2.{number}"), service=service))
     await world.server.call("FederationState.Apply", state=FederationState(datacenter="dc2", mesh_gateways=far))
     found = await world.compose(await gateway(world, "mesh-gateway", Meta={"consul-wan-federation": "1"}))
-    assert not any(isinstance(dependency, Datacenters | Gateways) for dependency in world.asked)
+    assert not any(isinstance(dependency, Gateways) for dependency in world.asked)
     s1, s2, exposing, other = (
         Endpoint(*place) for place in (("10.0.0.7", 8300), ("10.0.0.8", 8300), ("192.0.2.1", 443), ("192.0.2.2", 443))
     )
