@@ -73,7 +73,7 @@ def trusting_context(ca_file: str = "", ca_path: str = "", pem: str = "") -> ssl
     """
     context = client_context()
     if pem:
-        context.load_verify_locations(cadata=pem)
+        context.load_verify_locations(cadata=pem.encode("ascii", "replace").decode())  # Comments may be in UTF-8.
     add_authorities(context, ca_file, ca_path)
     if not (pem or ca_file or ca_path):
         _add_system_authorities(context)

@@ -94,7 +94,7 @@ def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) ->
             config_fields.consul_namespace_prefix, config_fields.consul_namespace_overrides or {}
         )
     return KubernetesSettings(
-        url.rstrip("/"),
+        url.partition("#")[0].partition("?")[0].rstrip("/"),
         config_fields.ca_cert,
         config_fields.service_account_jwt,
         mapping,

@@ -11,6 +11,7 @@ import pytest
 
 from tests.server.acl.login.tokens import key_set, pem, rsa_key, usual
 from tests.system.drop_in.lab import acl_settings
+from tests.system.drop_in.web_server import serve
 
 
 @pytest.fixture(scope="module")
@@ -220,3 +221,20 @@ def test_the_key_id_of_a_jwt_may_be_null(server, key_id, status):
 def test_a_public_key_may_have_blank_lines_or_the_label_of_a_certificate(server, old, new):
     config = {"JWTValidationPubKeys": [pem(rsa_key()).replace(old, new)]}
     server.put("acl/auth-method", {"Name": str(uuid.uuid4()), "Type": "jwt", "Config": config})
+
+
+def test_a_bundle_of_cas_may_have_comments_in_any_language(server):
+    bundle = "# Főtanúsítvány\n" + server.until(lambda: server.get("connect/ca/roots")["Roots"])[0]["RootCert"]
+    config = {"Host": "https://127.0.0.1:1", "CACert": bundle, "ServiceAccountJWT": jwt.encode({}, "k" * 32)}
+    assert (
+        server.send("PUT", "acl/auth-method", {"Name": "bundle", "Type": "kubernetes", "Config": config}).status == 200
+    )
+
+
+def test_the_query_of_a_kubernetes_host_is_dropped(server):
+    authority, token = server.until(lambda: server.get("connect/ca/roots")["Roots"])[0], jwt.encode({}, "k" * 32)
+    with serve(lambda request: 401) as api:
+        config = {"Host": f"http://{api.address}?a=1", "CACert": authority["RootCert"], "ServiceAccountJWT": token}
+        server.put("acl/auth-method", {"Name": "query", "Type": "kubernetes", "Config": config})
+        server.send("POST", "acl/login", {"AuthMethod": "query", "BearerToken": token}, "")
+        assert [request.path for request in api.requests] == ["/apis/authentication.k8s.io/v1/tokenreviews"]
