@@ -10,7 +10,7 @@ from model.kinds import CONNECT_PROXY, GATEWAY_KINDS, ServiceKind
 from model.namespaces import partition_problem
 from model.structs.catalog import ExposePath, NodeService, Upstream
 
-_SOCKET_MODE = re.compile(r"(0o?)?[0-7]{0,3}", re.ASCII)
+_SOCKET_MODE = re.compile(r"(0o)?0*[0-7]{1,3}|0x0*1?[0-9a-f]{1,2}|", re.ASCII | re.IGNORECASE)
 _UPSTREAM_TYPES = ("", "service", "prepared_query")
 HTTP_PROBE, HTTPS_PROBE = "probe", "probe-https"
 """The protocols of exposed paths that the proxy requests as Kubernetes' kubelet does."""
@@ -94,6 +94,11 @@ def _upstreams_problems(upstreams: list[Upstream]) -> list[str]:
             )
         listeners.add(listener)
     return problems
+
+
+def to_octal_mode(mode: str) -> str:
+    """Return a valid mode of a socket in octal digits."""
+    return f"{int(mode, 16):o}" if mode.lower().startswith("0x") and _SOCKET_MODE.fullmatch(mode) else mode
 
 
 def _upstream_problem(upstream: Upstream) -> str:

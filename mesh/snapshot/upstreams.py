@@ -10,6 +10,7 @@ from mesh.naming import (
 from mesh.requests import VirtualHost
 from mesh.services.central_defaults import UPSTREAM_ROUTERS, find_router
 from mesh.services.native import GRPC_ALPN
+from mesh.services.validation import to_octal_mode
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
     Chain,
@@ -69,7 +70,7 @@ class Upstreams:
                 port,
                 "outbound",
                 tuple(chains),
-                socket_mode=upstream.local_bind_socket_mode,
+                socket_mode=to_octal_mode(upstream.local_bind_socket_mode),
                 balance_connections=bool(settings.choice("balance_outbound_connections", (EXACT_BALANCE,))),
                 upstream=_service_label(upstream),
                 custom=self._custom_listener(upstream, settings),

@@ -273,3 +273,13 @@ def test_a_path_exposed_with_http2_reaches_a_service_with_http1(mesh):
         path = {"Path": "/up", "ListenerPort": port, "LocalPathPort": service.server_port, "Protocol": "http2"}
         mesh.service("exposed", port=service.server_port, proxy={"Expose": {"Paths": [path]}}, Address="127.0.0.1")
         until(lambda: ask(port, "/up")[0] == 200)
+
+
+def test_the_mode_of_a_socket_may_have_any_of_gos_prefixes(mesh, tmp_path_factory):
+    folder, modes = tmp_path_factory.mktemp("modes"), ("00660", "0O660", "0x1b0")
+    upstreams = [
+        {"DestinationName": f"mode-{number}", "LocalBindSocketPath": str(folder / mode), "LocalBindSocketMode": mode}
+        for number, mode in enumerate(modes)
+    ]
+    mesh.service("modes", proxy={"Upstreams": upstreams})
+    until(lambda: [path.stat().st_mode & 0o777 for path in folder.iterdir()] == [0o660] * len(modes))
