@@ -22,7 +22,16 @@ from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
-from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, WARNING, ServiceKind
+from model.kinds import (
+    CHECK_STATUSES,
+    CONNECT_PROXY,
+    CRITICAL,
+    NODE_MAINTENANCE,
+    PASSING,
+    SERVICE_MAINTENANCE,
+    WARNING,
+    ServiceKind,
+)
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import (
@@ -72,11 +81,11 @@ def exported_service(
     name, namespace = service.name, service.namespace
     catalog = store.catalog.within(namespace)
     instances, _ = catalog.service_instances(name, watch)
+    is_full = is_enabled(store, FULL_EXPORTS, watch)
     rows = [
-        _exported_instance(row)
+        _exported_instance(row, is_full)
         for row in catalog.with_checks(instance for instance in instances if not instance.service.kind)
     ]
-    is_full = is_enabled(store, FULL_EXPORTS, watch)
     offer = _offer_connections(store, service, peer, datacenter, trust_domain, watch, default_allow)
     if is_full and (chain := find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)):
         sni = naming.peered_sni(service, peer, trust_domain)
@@ -84,7 +93,7 @@ def exported_service(
     proxies = []
     if offer is not None:
         gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
-        proxies = [_gateway_as_proxy(row, service, offer) for row in catalog.with_checks(gateways)]
+        proxies = [_gateway_as_proxy(row, service, offer, is_full) for row in catalog.with_checks(gateways)]
     if not is_full:
         rows, proxies = list(map(without_details, rows)), list(map(without_details, proxies))
     return {name: rows, name + PROXY_SUFFIX: proxies}
@@ -226,6 +235,15 @@ def _worst_status(checks: Iterable[HealthCheck]) -> str:
     return next((status for status in reversed(CHECK_STATUSES) if status in statuses), PASSING)
 
 
+def _exported_status(row: CheckServiceNode, is_full: bool) -> str:
+    """Return an instance's status for peers. In full exports, a maintenance check is critical whatever it says."""
+    checks = row.checks or ()
+    in_maintenance = any(
+        check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE) for check in checks
+    )
+    return CRITICAL if is_full and in_maintenance else _worst_status(checks)
+
+
 def _exported_row(node: Node, service: NodeService, status: str) -> CheckServiceNode:
     check = HealthCheck(
         node=node.node,
@@ -240,7 +258,7 @@ def _exported_row(node: Node, service: NodeService, status: str) -> CheckService
     return CheckServiceNode(node=exported_node, service=service, checks=[check])
 
 
-def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
+def _exported_instance(row: CheckServiceNode, is_full: bool) -> CheckServiceNode:
     assert row.node is not None
     assert row.service is not None
     service = row.service
@@ -259,10 +277,10 @@ def _exported_instance(row: CheckServiceNode) -> CheckServiceNode:
         locality=service.locality,
         namespace=service.namespace,
     )
-    return _exported_row(row.node, exported, _worst_status(row.checks or ()))
+    return _exported_row(row.node, exported, _exported_status(row, is_full))
 
 
-def _gateway_as_proxy(row: CheckServiceNode, exported: ServiceRef, offer: _Offer) -> CheckServiceNode:
+def _gateway_as_proxy(row: CheckServiceNode, exported: ServiceRef, offer: _Offer, is_full: bool) -> CheckServiceNode:
     """Return a mesh gateway as a proxy of the service, at its WAN address."""
     assert row.node is not None
     assert row.service is not None
@@ -279,5 +297,5 @@ def _gateway_as_proxy(row: CheckServiceNode, exported: ServiceRef, offer: _Offer
         connect=ServiceConnect(peer_meta=offer.meta),
         namespace=exported.namespace,
     )
-    status = max(offer.status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index)
+    status = max(offer.status, _exported_status(row, is_full), key=CHECK_STATUSES.index)
     return _exported_row(row.node, service, status)

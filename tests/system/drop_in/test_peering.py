@@ -205,3 +205,15 @@ def test_a_renamed_or_replaced_node_is_imported_with_its_id(lab):
     register("new", 1)
     exporter.put("catalog/deregister", {"Node": "new"})
     register("new", 2)
+
+
+def test_a_maintenance_check_that_was_written_as_passing_is_not_exported_as_passing(lab):
+    exporter, importer = lab.start_server(), lab.start_server(datacenter="east")
+    establish_peering(importer, exporter)
+    check = {"CheckID": "_node_maintenance", "Name": "maintenance", "Status": "passing"}
+    exporter.put(
+        "catalog/register", {"Node": "n", "Address": "127.0.0.1", "Service": {"Service": "db"}, "Check": check}
+    )
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "east"}]}])
+    importer.until(lambda: (rows := importer.get("health/service/db?peer=dc1")) and rows[0]["Checks"])
+    assert importer.get("health/service/db?peer=dc1&passing") == []
