@@ -95,7 +95,8 @@ def custom_listener(listener: Listener) -> Message:
     authorization = custom_authorization(listener)
     fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
     for chain in (*message.filter_chains, *fallback):
-        reads_http = any(filter_.typed_config.Is(_HTTP.DESCRIPTOR) for filter_ in chain.filters)
+        has_manager = any(filter_.typed_config.Is(_HTTP.DESCRIPTOR) for filter_ in chain.filters)
+        reads_http = has_manager and not listener.authorizes_connections
         callers = admitted_identities(authorization) if authorization is not None and not reads_http else ()
         chain.transport_socket.CopyFrom(type(chain.transport_socket)(**server_socket(default_chain.tls, callers)))
         if authorization is not None:

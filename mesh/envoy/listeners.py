@@ -227,8 +227,7 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         message.local_reply_config.mappers.add(**unauthorized_reply())
     if proxy.protocol in ("http2", "grpc"):
         message.http2_protocol_options.SetInParent()
-    if proxy.protocol == "http":
-        message.upgrade_configs.add(upgrade_type="websocket")
+    message.upgrade_configs.add(upgrade_type="websocket")
     if proxy.client_certificate != "drop":
         message.forward_client_cert_details = (
             _HttpManager.SANITIZE_SET if proxy.client_certificate == "set" else _HttpManager.APPEND_FORWARD

@@ -44,11 +44,22 @@ def _add_path(draft: Draft, path: ExposePath, port: int) -> None:
     # The service's own cluster may not be known to speak HTTP/2, and a call through it may wake the service.
     lacks_http2 = protocol in _HTTP2 and draft.clusters[cluster].protocol not in _HTTP2
     if port != draft.service.proxy.local_service_port or lacks_http2 or draft.registration.activator_ports:
+        # A service that is known to speak HTTP/1 gets such requests unchanged.
+        is_direct = port == draft.service.proxy.local_service_port and not draft.registration.activator_ports
+        follows_caller = is_direct and draft.settings.protocol == "http"
         cluster = naming.exposed_cluster(port)
         local, source = local_endpoint(draft, port)
         timeout = draft.settings.milliseconds("local_connect_timeout_ms") or 5.0
         draft.add_cluster(
-            Cluster(cluster, "", "static", (local,), protocol=protocol, connect_timeout=timeout, source_address=source)
+            Cluster(
+                cluster,
+                "",
+                "static",
+                (local,),
+                protocol="downstream" if follows_caller else protocol,
+                connect_timeout=timeout,
+                source_address=source,
+            )
         )
     _add_listener(draft, path, Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path)), protocol)
 

@@ -40,6 +40,7 @@ from mesh.snapshot.policies.federation import add_federated_domains
 from mesh.snapshot.policies.plain_callers import checking_plain_proxy
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
+from model.feature_gates import STRICT_INTENTIONS
 from model.go.ip import is_unspecified
 
 CUSTOM_LISTENER = "envoy_public_listener_json"
@@ -75,7 +76,14 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         listener = msgspec.structs.replace(listener, tls_ports=(listener.port,))
     if custom := draft.settings.string(CUSTOM_LISTENER):
         normalization = draft.normalization(authorization.matches_paths)
-        listener = msgspec.structs.replace(listener, custom=custom, normalization=normalization)
+        # Policies may need the requests; Consul has none of them.
+        is_opaque = draft.settings.protocol not in L7_PROTOCOLS and not authorization.has_policies
+        listener = msgspec.structs.replace(
+            listener,
+            custom=custom,
+            normalization=normalization,
+            authorizes_connections=is_opaque and draft.has_gate(STRICT_INTENTIONS, if_unknown=True),
+        )
     draft.listeners.append(listener)
 
 

@@ -384,6 +384,8 @@ class Listener(Part, frozen=True):
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""
     normalization: Normalization = Normalization()
     """The request normalization of a custom listener; other listeners have it in `HttpProxy`."""
+    authorizes_connections: bool = False
+    """Whether a custom listener's rules decide about whole connections even where it reads HTTP."""
     is_dual_stack: bool = False
     """Whether a listener at `::` also accepts IPv4."""
     proxy_protocol: Literal["", "optional", "required"] = ""
