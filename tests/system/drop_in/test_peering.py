@@ -217,3 +217,15 @@ def test_reads_of_imports_ignore_the_case_of_the_peer(lab):
     for name, fields in {"direct": {"Peer": "Far"}, "failover": {"Failover": {"Targets": [{"Peer": "Far"}]}}}.items():
         server.call("POST", "query", {"Name": name, "Service": {"Service": "db", **fields}})
         assert server.get(f"query/{name}/execute")["Nodes"], name
+
+
+def test_a_maintenance_check_that_was_written_as_passing_is_not_exported_as_passing(lab):
+    exporter, importer = lab.start_server(), lab.start_server(datacenter="east")
+    establish_peering(importer, exporter)
+    check = {"CheckID": "_node_maintenance", "Name": "maintenance", "Status": "passing"}
+    exporter.put(
+        "catalog/register", {"Node": "n", "Address": "127.0.0.1", "Service": {"Service": "db"}, "Check": check}
+    )
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "east"}]}])
+    importer.until(lambda: (rows := importer.get("health/service/db?peer=dc1")) and rows[0]["Checks"])
+    assert importer.get("health/service/db?peer=dc1&passing") == []
