@@ -240,6 +240,13 @@ class ApiCluster:
             return []
         return _convert(response, lambda data: list(map(parse_entry, data or ())))
 
+    def has_gate(self, name: str) -> bool | None:
+        try:
+            gate = self._fetch(f"/v1/operator/feature/{name}")
+        except ApiRefusal:  # Older servers do not know it.
+            return None
+        return None if gate is None or isinstance(gate, Unknown) else bool(gate.get("EffectiveEnabled"))
+
     def lacks_namespace(self, namespace: Stored) -> bool:
         response = self._fetch(f"/v1/namespace/{namespace}")
         return response is None or (isinstance(response, dict) and "DeletedAt" in response)

@@ -85,7 +85,7 @@ def report_intentions(
     (rule,) = access.authorization.rules
     words = _name_intention(rule)
     if access.authorization.default_allow and rule.action != "deny":
-        _report_early_denial(call, rule, intentions, findings)
+        _report_early_denial(call, intentions, access.cluster, findings)
     if not allowed and not access.is_http and (rule.permissions or rule.action == "allow"):
         text = f"{words} depends on requests, but the port of {service} carries TCP, so it denies all connections"
         findings.fault("permissions-need-http", text)
@@ -105,15 +105,16 @@ def _name_intention(rule: Rule) -> str:
     return f"The intention {' → '.join(format_pair(source_side(rule), destination_side(rule)))}"
 
 
-def _report_early_denial(call: Call, rule: Rule, intentions: Sequence[Intention], findings: Findings) -> None:
-    """Report a denial that Envoys put before the `rule`, although that has precedence."""
+def _report_early_denial(call: Call, intentions: Sequence[Intention], cluster: Cluster, findings: Findings) -> None:
+    """Report a denial that Envoys put before the intention that has precedence."""
     first = find_intention(with_early_denials(rules_of(intentions)), call.source, peer=call.source_peer)
-    if first is not None and first.action == "deny":
-        text = (
-            f"{_name_intention(first)} has a lower precedence, but Envoys deny the call by it "
-            f"while the feature gate {STRICT_INTENTIONS} is enabled"
-        )
-        findings.add(Level.HIDDEN, "denial-comes-first", text, **call.placeholders())
+    if first is None or first.action != "deny" or (is_strict := cluster.has_gate(STRICT_INTENTIONS)) is False:
+        return
+    text = (
+        f"{_name_intention(first)} has a lower precedence, but Envoys deny the call by it "
+        f"while the feature gate {STRICT_INTENTIONS} is enabled"
+    )
+    findings.add(Level.FAULT if is_strict else Level.HIDDEN, "denial-comes-first", text, **call.placeholders())
 
 
 def _report_narrow_denial(call: Call, service: ServiceRef, intentions: Sequence[Intention], findings: Findings) -> None:
@@ -192,6 +193,11 @@ def may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], c
     )
 
 
+def _lacks_issuer(requirement: JwtRequirement, cluster: Cluster) -> bool:
+    provider = cluster.entry(EntryKind.JWT_PROVIDER, requirement.provider)
+    return requirement.is_exact and isinstance(provider, JWTProviderConfigEntry) and not provider.issuer
+
+
 def check_tokens(
     call: Call, requirements: tuple[JwtRequirement, ...], words: str, cluster: Cluster, findings: Findings
 ) -> bool:
@@ -206,5 +212,11 @@ def check_tokens(
     if call.request is not None and not may_have_token(call.request, requirements, cluster):
         findings.fault("token-required", f"{words} requires a token from {listed}, and the request has none")
         return False
+    if all(_lacks_issuer(requirement, cluster) for requirement in requirements):
+        text = f"{words} requires a token from {listed}, which has no Issuer, as the gate {STRICT_INTENTIONS} demands"
+        if cluster.has_gate(STRICT_INTENTIONS):
+            findings.fault("jwt-issuer-missing", text)
+            return False
+        findings.hidden("jwt-issuer-missing", f"{text} if it is enabled")
     findings.note("token-judged-by-proxy", f"{words} requires a token from {listed}, which the proxy verifies")
     return True

@@ -60,6 +60,9 @@ class EntriesOnly:
     def instances(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
         return _NOT_QUERIED
 
+    def has_gate(self, name: str) -> bool | None:
+        return None
+
     def lacks_namespace(self, namespace: Stored) -> bool:
         return False
 

@@ -29,6 +29,7 @@ from mesh.services.sleep import is_sleeping, is_stand_in
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
+from model.feature_gates import FULL_EXPORTS
 from model.go.errors import format_address
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.membership import lacks_gossip
@@ -113,7 +114,7 @@ def _check_export(call: Call, cluster: Cluster, findings: Findings) -> None:
 
 def _list_branches(call: Call, path: CallPath, cluster: Cluster, findings: Findings) -> list[Branch]:
     """Return the branches that calls take, and report the effects of the routes on their way."""
-    if path.plain:
+    if path.plain or (call.source_peer and cluster.has_gate(FULL_EXPORTS) is False):
         return [Branch("", (target_for(call.destination),))]
     if path.api_gateway:
         return list_gateway_branches(call, cluster, findings)

@@ -238,6 +238,9 @@ class Cluster(Protocol):
     def list_entries(self, kind: str) -> Sequence[Any] | Unknown:
         """Return the entries of a kind in all namespaces, as far as they are visible."""
 
+    def has_gate(self, name: str) -> bool | None:
+        """Return whether a feature gate is enabled; None: unknown."""
+
     def lacks_namespace(self, namespace: Stored) -> bool:
         """Return whether a namespace is known not to exist, or to be being deleted."""
 

@@ -142,6 +142,7 @@ ADVICE = {
     "intention-denies": "Allow it: lictor intention create -replace SRC DST",
     "peer-source-denied": "Allow it: add SRC with Peer = PEER to the Sources of service-intentions of DST.",
     "default-denies": "Allow it: lictor intention create SRC DST",
+    "jwt-issuer-missing": "Set Issuer in that jwt-provider.",
     "denial-comes-first": "To allow it, name both: lictor intention create SRC DST",
     "denial-too-narrow": "To deny callers from all namespaces: lictor intention create -deny '*/*' DST",
     "permission-denies": "Change that permission, or add one that allows the request before it.",

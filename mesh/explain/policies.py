@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
+import msgspec
+
 from mesh.chains import L7_PROTOCOLS
 from mesh.explain.authorization import Access, may_have_token, report_intentions
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
@@ -12,11 +14,18 @@ from mesh.policies.authorization import Authorization, Policy
 from mesh.policies.calls import CallFacts, call_from
 from mesh.policies.conditions import HOST, HTTP_KEYS, METHOD, PATH
 from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
-from mesh.policies.rules import for_plain_callers, instance_authorization, intention_authorization, with_policies
+from mesh.policies.rules import (
+    for_plain_callers,
+    instance_authorization,
+    intention_authorization,
+    with_loose_claims,
+    with_policies,
+)
 from mesh.policies.selection import Policies, Workload, select, workload_of
 from mesh.requests import JwtRequirement
 from mesh.services.native import is_grpc_program
 from mesh.services.ports import find_port_number
+from model.feature_gates import STRICT_INTENTIONS
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention
 
@@ -41,6 +50,8 @@ def check_access(
     entries = () if isinstance(entries, Unknown) else entries
     intention, default = _find_intention(call, deciding, intentions, entries, cluster)
     base = intention_authorization(deciding, intention, bool(default))
+    if _has_tokens(base) and cluster.has_gate(STRICT_INTENTIONS) is False:
+        base = msgspec.structs.replace(base, rules=with_loose_claims(base.rules))
     caller = _find_caller(call, cluster) if entries else CallFacts(call.source, peer=call.source_peer)
     cases = _list_cases(base, service, instances, port, entries, cluster)
     results, needs_envoy = [Findings() for _ in cases], False
@@ -58,6 +69,10 @@ def check_access(
     for result in results:
         findings.merge(result, partly=not all(other.has_fault for other in results))
     return needs_envoy
+
+
+def _has_tokens(authorization: Authorization) -> bool:
+    return any(rule.jwt or any(item.jwt for item in rule.permissions) for rule in authorization.rules)
 
 
 def check_gateway(call: Call, port: int, is_http: bool, cluster: Cluster, findings: Findings) -> bool:

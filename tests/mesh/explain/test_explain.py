@@ -952,13 +952,37 @@ def test_a_peer_calls_only_what_is_exported_to_it() -> None:
         assert problems(explain(Call(ServiceRef("client"), ServiceRef("db"), source_peer=peer), world, NOW)) == expected
 
 
-@pytest.mark.parametrize(("default", "works"), [(True, "unknown"), (False, "yes")])
-def test_a_denial_that_envoys_put_first_is_named(default, works) -> None:
+@pytest.mark.parametrize(("is_strict", "works"), [(True, "no"), (None, "unknown"), (False, "yes")])
+def test_a_provider_needs_an_issuer_only_with_strict_intentions(is_strict, works) -> None:
     world = World()
-    world.default = default
+    world.gates["strict-intentions"] = is_strict
+    world.write(Kind="service-defaults", Name="db", Protocol="http")
+    world.write(Kind="jwt-provider", Name="login", JSONWebKeySet={"Local": {"Filename": "keys.json"}})
+    token = {"Providers": [{"Name": "login"}]}
+    world.write(Kind="service-intentions", Name="db", JWT=token, Sources=[{"Name": "client", "Action": "allow"}])
+    assert world.explain().works == works
+
+
+@pytest.mark.parametrize(("is_full", "works"), [(True, "no"), (False, "yes")])
+def test_a_peers_calls_follow_routes_only_with_full_exports(is_full, works) -> None:
+    world = World()
+    world.gates["peering-full-exports"] = is_full
+    world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    world.write(Kind="exported-services", Name="default", Services=[{"Name": "db", "Consumers": [{"Peer": "east"}]}])
+    world.write(Kind="service-router", Name="db", Routes=[{"Destination": {"Service": "missing"}}])
+    assert explain(Call(ServiceRef("client"), ServiceRef("db"), source_peer="east"), world, NOW).works == works
+
+
+@pytest.mark.parametrize(
+    ("default", "is_strict", "works"),
+    [(True, True, "no"), (True, None, "unknown"), (True, False, "yes"), (False, True, "yes")],
+)
+def test_a_denial_that_envoys_put_first_is_named(default, is_strict, works) -> None:
+    world = World()
+    world.default, world.gates["strict-intentions"] = default, is_strict
     world.write(Kind="service-intentions", Name="db", Sources=[{"Name": "*", "Action": "allow"}])
     world.write(Kind="service-intentions", Name="*", Sources=[{"Name": "client", "Action": "deny"}])
     explanation = world.explain()
     assert explanation.works == works
-    if default:
+    if works != "yes":
         assert said(explanation, "denial-comes-first").advice.endswith("lictor intention create client db")

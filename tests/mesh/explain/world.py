@@ -40,6 +40,7 @@ class World(EntriesOnly):
         self.rows: list[tuple[str, CheckServiceNode]] = []
         self.states: dict[str, ProxyState | Unknown] = {}
         self.default: bool | None = True
+        self.gates: dict[str, bool] = {}
         self.hidden: set[str] = set()
         self.away: dict[str, str] = {}
         self.closed: dict[int, str] = {}
@@ -50,6 +51,9 @@ class World(EntriesOnly):
         self._addresses = itertools.count(1)
         self.sidecar("client", upstreams=[Upstream(destination_name="db", local_bind_port=5432)])
         self.sidecar("db")
+
+    def has_gate(self, name: str) -> bool | None:
+        return self.gates.get(name)
 
     # Making it
 
