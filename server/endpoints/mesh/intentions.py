@@ -45,6 +45,7 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
 from server.compat.dialects import restore_permissions
 from server.compat.newer_fields import require_known_fields
+from server.endpoints.mesh.deleted_spellings import is_deleted_spelling, record_deleted_spelling
 from server.endpoints.mesh.entry_changes import change_intention, write_entry
 from server.endpoints.mesh.entry_rights import require_destination
 from server.endpoints.mesh.policies import calls_from, deny_all_callers, instances_of, policies_of, substitute_denials
@@ -321,7 +322,9 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     inherited = None
     if intention.destination_name or not is_by_id:
         _require_write(authz, destination)
-        as_stored = _as_stored(store, destination)
+        as_named = EntryKey(EntryKind.SERVICE_INTENTIONS, destination.name, destination.namespace)
+        is_repeated = args.op == "delete" and is_deleted_spelling(store, as_named)
+        as_stored = destination if is_repeated else _as_stored(store, destination)
         may_write = authz.within(as_stored.namespace).allowed("intention", "write", as_stored.name)
         if not may_write and args.op in ("create", "upsert"):  # Rules distinguish the two spellings.
             key = EntryKey(EntryKind.SERVICE_INTENTIONS, as_stored.name, as_stored.namespace)
@@ -348,6 +351,11 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     require_known_fields(context, intention)
     mutation = create_mutation(context, intention)
     request = IntentionRequest(op=args.op, datacenter=args.datacenter or context.datacenter, mutation=mutation)
+    if args.op == "delete":  # It may be the last intention of its entry.
+        if is_by_id:
+            destination = logic.destination_of(entry)
+        key = EntryKey(EntryKind.SERVICE_INTENTIONS, destination.name, destination.namespace)
+        await record_deleted_spelling(context, key)
     is_written = False
     if inherited is not None:  # The intentions to `Web` have applied to `web`, so its own entry starts as a copy.
         changed = apply_change([copy_intentions(inherited, destination.name)], args.op, mutation, check_change)

@@ -1,7 +1,8 @@
 """Entries whose names differ only in case, as releases before 0.9 stored them."""
 
-from model.structs.config_entries import ServiceConfigEntry
+from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
+from model.structs.intentions import Intention, SourceIntention
 from server.endpoints.mesh.entry_changes import copy_entry
 from tests.server.endpoints.fake import FakeServer
 
@@ -32,3 +33,14 @@ async def test_proxies_get_only_the_entry_with_their_spelling() -> None:
     await server.call("ConfigEntry.Apply", entry=ServiceConfigEntry(name="Web"))
     assert (await server.call("ConfigEntry.Get", kind="service-defaults", name="web")).entry is None
     assert (await server.call("ConfigEntry.Get", kind="service-defaults", name="web", ignores_case=True)).entry
+
+
+async def test_a_repeated_deletion_of_an_intention_leaves_that_of_the_other_spelling() -> None:
+    server = FakeServer()
+    for name, action in (("Db", "deny"), ("db", "allow")):
+        sources = [SourceIntention(name="web", action=action)]
+        entry = ServiceIntentionsConfigEntry(kind="service-intentions", name=name, sources=sources)
+        await copy_entry(server, ConfigEntryRequest("upsert", "dc1", entry))
+    for _ in range(2):
+        await server.call("Intention.Apply", op="delete", intention=Intention(source_name="web", destination_name="db"))
+        assert [entry.name for entry in server.store.config_entries.list_kind("service-intentions")[0]] == ["Db"]
