@@ -18,6 +18,7 @@ from mesh.naming import GatewayIdentity
 from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_relay_targets, find_server_name
 from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
+from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
@@ -93,10 +94,16 @@ def exported_service(
     proxies = []
     if offer is not None:
         gateways, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
-        proxies = [_gateway_as_proxy(row, service, offer, is_full) for row in catalog.with_checks(gateways)]
+        usable = _with_last_resort(catalog.with_checks(gateways))
+        proxies = [_gateway_as_proxy(row, service, offer, is_full) for row in usable]
     if not is_full:
         rows, proxies = list(map(without_details, rows)), list(map(without_details, proxies))
     return {name: rows, name + PROXY_SUFFIX: proxies}
+
+
+def _with_last_resort(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:
+    """Return proxies with their health. Those at a restarting agent still work, so they serve if no other does."""
+    return rows if any(_worst_status(row.checks or ()) != CRITICAL for row in rows) else ignore_stopping(rows)
 
 
 def without_details(row: CheckServiceNode) -> CheckServiceNode:
@@ -189,7 +196,7 @@ def _statuses_in(subset: ServiceResolverSubset, proxies: Sequence[CheckServiceNo
             proxies = list(filter(compile_filter(subset.filter, CheckServiceNode), proxies))
         except FilterError:
             return set()
-    statuses = {_worst_status(row.checks or ()) for row in proxies}
+    statuses = {_worst_status(row.checks or ()) for row in _with_last_resort(proxies)}
     return statuses & {PASSING} if subset.only_passing else statuses
 
 

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from eventloop import offload
+from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import Wire
 from model.commands import CommandType
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
@@ -147,6 +148,14 @@ async def test_gateways_are_as_healthy_as_the_best_proxy_behind_them() -> None:
     await server.call("Catalog.Register", node="n", address="10.0.0.9", checks=[failing])
     statuses = [check.status for rows in exported(server).values() for row in rows for check in row.checks or ()]
     assert statuses == ["passing", "critical"]
+
+
+async def test_proxies_at_restarting_agents_serve_peers_if_there_are_no_others() -> None:
+    server = await exporter()
+    for node in list(server.store.catalog.nodes):
+        await server.call("Catalog.Register", node=node.node, skip_node_update=True, checks=[stopping_check(node.node)])
+    statuses = [check.status for rows in exported(server).values() for row in rows for check in row.checks or ()]
+    assert statuses == ["critical", "passing"]
 
 
 async def test_repeated_exports_change_nothing_and_omitted_ones_are_removed() -> None:
