@@ -87,7 +87,7 @@ def _upstreams_problems(upstreams: list[Upstream]) -> list[str]:
             continue
         address = f"{upstream.local_bind_address or '127.0.0.1'}:{upstream.local_bind_port}"
         listener = upstream.local_bind_socket_path or address
-        if listener in listeners:
+        if listener in listeners and not upstream.centrally_configured:
             problems.append(
                 "upstreams cannot contain duplicates by local bind address and port or unix path; "
                 f'"{listener}" is specified twice'

@@ -19,7 +19,7 @@ def check_authorities(setting: str, pem: str) -> None:
     if len(pem) > MAX_CERTIFICATES:
         raise InvalidSettings(message)
     try:
-        load_pem_x509_certificates(pem.encode("utf-8", "replace"))
+        load_pem_x509_certificates(_without_truncated_end(pem).encode("utf-8", "replace"))
         authority_context(pem)
     except (ValueError, ssl.SSLError):
         raise InvalidSettings(message) from None
@@ -30,4 +30,10 @@ def authority_context(pem: str) -> ssl.SSLContext:
 
     Raises ValueError or ssl.SSLError.
     """
-    return trusting_context(pem=pem)
+    return trusting_context(pem=_without_truncated_end(pem))
+
+
+def _without_truncated_end(pem: str) -> str:
+    """Drop an incomplete block that follows complete ones, as Go does."""
+    earlier, _, last = pem.rpartition("-----BEGIN ")
+    return earlier if "-----END " in earlier and "-----END " not in last else pem

@@ -34,6 +34,8 @@ class HttpRequest(NamedTuple):
     authorities: str = ""
     follow: bool = False
     """True to follow redirects; never from TLS to plain text, and never with a body or a credential."""
+    follow_in_origin: bool = False
+    """True to follow redirects that keep the method, scheme, host and port, even with a body or a credential."""
 
 
 class HttpResponse(NamedTuple):
@@ -52,7 +54,7 @@ async def fetch(request: HttpRequest, timeout: float = REQUEST_TIMEOUT, tls: Tls
             for _ in range(MAX_REDIRECTS + 1):
                 response = await _fetch_once(request, url, tls)
                 target = response.headers.get("location", "")
-                if not (request.follow and response.status in _REDIRECTS and target):
+                if not (target and _follows(request, response.status, target)):
                     return response
                 next_url = urljoin(url, target)
                 if url.lower().startswith("https:") and not next_url.lower().startswith("https:"):
@@ -63,6 +65,19 @@ async def fetch(request: HttpRequest, timeout: float = REQUEST_TIMEOUT, tls: Tls
         raise RequestFailed(
             f'{request.method.capitalize()} "{redact_url(request.url)}": context deadline exceeded'
         ) from None
+
+
+def _follows(request: HttpRequest, status: int, target: str) -> bool:
+    if status not in _REDIRECTS:
+        return False
+    if not request.follow_in_origin:
+        return request.follow
+    try:
+        before, after = urlsplit(request.url), urlsplit(urljoin(request.url, target))
+    except ValueError:
+        return False
+    keeps_method = request.method == "GET" or status in (307, 308)
+    return keeps_method and (before.scheme, before.netloc) == (after.scheme, after.netloc)
 
 
 def redact_url(url: str) -> str:

@@ -78,10 +78,11 @@ def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) ->
         raise InvalidSettings(
             "error parsing kubernetes ca cert: data does not contain any valid certificates"
         ) from None
-    if not config_fields.service_account_jwt:
+    token = config_fields.service_account_jwt.strip()
+    if not token:
         raise InvalidSettings("Config.ServiceAccountJWT is required")
     try:
-        parse_token(config_fields.service_account_jwt)
+        parse_token(token)
     except LoginRefused as error:
         raise InvalidSettings(f"Config.ServiceAccountJWT is not a valid JWT: {error}") from None
     url = config_fields.host if "://" in config_fields.host else f"https://{config_fields.host}"
@@ -96,7 +97,7 @@ def read_settings(config: dict[str, Any] | None, has_namespaces: bool = True) ->
     return KubernetesSettings(
         url.partition("#")[0].partition("?")[0].rstrip("/"),
         config_fields.ca_cert,
-        config_fields.service_account_jwt,
+        token,
         mapping,
         config_fields.account_identities,
     )
@@ -119,7 +120,7 @@ def review_request(settings: KubernetesSettings, token: str) -> HttpRequest:
         raise LoginRefused(f"failed to parse and validate JWT: {error}") from None
     body = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
     url = f"{settings.url}/apis/authentication.k8s.io/v1/tokenreviews"
-    return HttpRequest("POST", url, _headers(settings), encode_json(body), settings.authorities)
+    return HttpRequest("POST", url, _headers(settings), encode_json(body), settings.authorities, follow_in_origin=True)
 
 
 def find_retry_delay(response: HttpResponse) -> int | None:
@@ -153,7 +154,7 @@ def parse_review(response: HttpResponse) -> ServiceAccount:
 def account_request(settings: KubernetesSettings, service_account: ServiceAccount) -> HttpRequest:
     """Return the request for a service account."""
     url = f"{settings.url}/api/v1/namespaces/{service_account.namespace}/serviceaccounts/{service_account.name}"
-    return HttpRequest("GET", url, _headers(settings), authorities=settings.authorities)
+    return HttpRequest("GET", url, _headers(settings), authorities=settings.authorities, follow_in_origin=True)
 
 
 def to_identity(service_account: ServiceAccount, response: HttpResponse) -> Identity:

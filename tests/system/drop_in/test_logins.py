@@ -5,11 +5,13 @@ import threading
 import uuid
 from functools import partial
 from http.server import HTTPServer, SimpleHTTPRequestHandler
+from pathlib import Path
 
 import jwt
 import pytest
 
 from tests.server.acl.login.tokens import key_set, pem, rsa_key, usual
+from tests.support.certificates import Authority
 from tests.system.drop_in.lab import acl_settings
 from tests.system.drop_in.web_server import serve
 
@@ -238,3 +240,29 @@ def test_the_query_of_a_kubernetes_host_is_dropped(server):
         server.put("acl/auth-method", {"Name": "query", "Type": "kubernetes", "Config": config})
         server.send("POST", "acl/login", {"AuthMethod": "query", "BearerToken": token}, "")
         assert [request.path for request in api.requests] == ["/apis/authentication.k8s.io/v1/tokenreviews"]
+
+
+@pytest.mark.parametrize(
+    ("token_end", "bundle_end", "redirects"),
+    [(" ", "", False), ("", "-----BEGIN CERTIFICATE-----\nab", False), ("", "", True)],
+    ids=["space after the token", "truncated bundle", "redirect"],
+)
+def test_a_kubernetes_login_tolerates(server, tmp_path, token_end, bundle_end, redirects):
+    def respond(request):
+        if request.command == "GET":
+            document = {"kind": "ServiceAccount", "apiVersion": "v1"}
+        elif redirects and request.path != "/moved":
+            return 307
+        else:
+            status = {"authenticated": True, "user": {"username": "system:serviceaccount:shop:web", "uid": "1"}}
+            document = {"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1", "status": status}
+        request.reply = json.dumps(document).encode()
+        return 200
+
+    name, token = str(uuid.uuid4()), jwt.encode({}, rsa_key(), "RS256")
+    bundle = Path(Authority(tmp_path).ca).read_text() + bundle_end
+    with serve(respond) as api:
+        config = {"Host": f"http://{api.address}", "CACert": bundle, "ServiceAccountJWT": token + token_end}
+        server.put("acl/auth-method", {"Name": name, "Type": "kubernetes", "Config": config})
+        server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": "web"})
+        assert server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": token}, "").status == 200

@@ -110,3 +110,12 @@ def test_a_registration_or_a_reload_syncs_a_deferred_output(lab):
     assert read_output() == "second"
     agent.put("agent/check/pass/service:web?note=third")
     agent.until(lambda: read_output() == "third" or agent.reload())  # Consul sometimes needs another reload.
+
+
+@pytest.mark.parametrize(("is_central", "expected"), [(True, 200), (False, 400)])
+def test_only_a_centrally_configured_upstream_may_repeat_a_port(agent, is_central, expected):
+    first = {"DestinationName": "db", "LocalBindPort": 5000}
+    second = first | {"DestinationName": "cache", "CentrallyConfigured": is_central}
+    proxy = {"DestinationServiceName": "repeating", "Upstreams": [first, second]}
+    service = {"Name": "repeating-proxy", "Kind": "connect-proxy", "Port": 5001, "Proxy": proxy}
+    assert agent.send("PUT", "agent/service/register", service).status == expected

@@ -154,3 +154,13 @@ async def test_a_scheme_in_upper_case_keeps_the_authority_and_tls(tmp_path: Path
         here.says("/out", b"", 307, Location=f"{plain.url}/x")
         question = HttpRequest("GET", f"{here.url.upper()}/out", authorities=here.ca, follow=True)
         assert "leaves TLS" in await refusal(question)
+
+
+async def test_a_credential_follows_only_redirects_that_keep_its_origin_and_method(tmp_path: Path) -> None:
+    async with counterpart(tmp_path / "a", secure=False) as here, counterpart(tmp_path / "b", secure=False) as other:
+        here.says("/to", b"", 201)
+        cases = [(307, "/to", 201), (302, "/to", 302), (307, f"{other.url}/to", 307)]
+        for status, target, expected in cases:
+            here.says("/from", b"", status, Location=target)
+            request = HttpRequest("POST", f"{here.url}/from", body=b"secret", follow_in_origin=True)
+            assert (await fetch(request)).status == expected
