@@ -120,7 +120,7 @@ def _upstream_problem(upstream: Upstream) -> str:
         return f"upstream local bind port {upstream.local_bind_port} is not from 0 to 65535"
     if not _SOCKET_MODE.fullmatch(upstream.local_bind_socket_mode):
         return f'upstream local bind socket mode "{upstream.local_bind_socket_mode}" is not an octal mode such as 0600'
-    if upstream.local_bind_port and upstream.local_bind_socket_path:
+    if upstream.local_bind_port and upstream.local_bind_socket_path and not upstream.centrally_configured:
         return "only one of upstream local bind port or local socket path can be defined and nonzero"
     if not (upstream.local_bind_port or upstream.local_bind_socket_path or upstream.centrally_configured):
         return "upstream local bind port or local socket path must be defined and nonzero"

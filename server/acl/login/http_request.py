@@ -16,7 +16,7 @@ REQUEST_TIMEOUT = 10.0
 """Seconds until the response must be complete."""
 MAX_RESPONSE = 1 << 20
 """Maximum size of a response, in bytes."""
-MAX_REDIRECTS = 3
+MAX_REDIRECTS = 9
 _REDIRECTS = (301, 302, 303, 307, 308)
 
 

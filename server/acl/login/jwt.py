@@ -38,6 +38,8 @@ _ALGORITHMS = get_default_algorithms()
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9_-]")
 _DIGITS = re.compile(r"[0-9]{1,18}(\.[0-9]+)?")
 _MALFORMED = "square/go-jose: compact JWS format must have three parts"
+_ISSUER_ALIASES = {"https://accounts.google.com": "accounts.google.com"}
+"""Google documents both spellings for the `iss` of its ID tokens."""
 _FAILED = "square/go-jose/jwt: validation"
 
 
@@ -63,7 +65,7 @@ def parse_key_set(raw: bytes) -> tuple[Key, ...]:
         document = parse_json(raw)
     except JsonError as error:
         raise ValueError(str(error)) from None
-    rows = document.get("keys") if isinstance(document, dict) else None
+    rows = document.get("keys", match_fields(document, "keys").get("keys")) if isinstance(document, dict) else None
     if not isinstance(rows, list):
         raise ValueError("the key set has no list of keys")
     if len(rows) > MAX_KEYS:
@@ -200,7 +202,7 @@ def verify_discovered(
     algorithms = settings.algorithms or _DISCOVERY_ALGORITHMS
     if token.algorithm not in algorithms:
         raise LoginRefused(
-            f"error verifying token: oidc: id token signed with unsupported algorithm, "
+            f"error validating signature: oidc: id token signed with unsupported algorithm, "
             f'expected {_format_names(algorithms)} got "{token.algorithm[:20]}"'
         )
     payload = _verify_signature(token, candidates(token, keys), algorithms)
@@ -217,9 +219,10 @@ def verify_discovered(
 
 def _check_id_claims(settings: JwtSettings, issuer: str, claims: dict[str, Any], now: float) -> None:
     """Check the issuer, audience and validity of a signed ID token. Raises LoginRefused."""
-    prefix = "error verifying token: oidc: "
+    prefix = "error validating signature: oidc: "
     issued_by = claims.get("iss")
-    if issued_by != issuer or (settings.issuer and issued_by != settings.issuer):
+    spellings = (issuer, _ISSUER_ALIASES.get(issuer, issuer))
+    if issued_by not in spellings or (settings.issuer and issued_by != settings.issuer):
         raise LoginRefused(f'{prefix}id token issued by a different provider, expected "{settings.issuer or issuer}"')
     _check_claim_sources(claims)
     times = {name: _unquote_number(claims.get(name)) for name in ("exp", "nbf", "iat")}
@@ -241,7 +244,7 @@ def _check_claim_sources(claims: dict[str, Any]) -> None:
         raise LoginRefused("failed to unmarshal claims: _claim_names or _claim_sources is not an object")
     for source in (names or {}).values():
         if sources is None or _string(source) not in sources:
-            raise LoginRefused("error verifying token: oidc: source does not exist")
+            raise LoginRefused("error validating signature: oidc: source does not exist")
 
 
 def _unquote_number(value: Any) -> Any:

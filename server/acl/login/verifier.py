@@ -264,7 +264,9 @@ class Verifier:
 
 def _error_prefix(settings: JwtSettings) -> str:
     """Return the beginning of the error for a token whose signature could not be verified."""
-    return "error verifying token: " + ("failed to verify signature: " if settings.discovery_url else "")
+    if settings.discovery_url:
+        return "error validating signature: failed to verify signature: "
+    return "error verifying token: "
 
 
 async def _wait_for_keys(settings: JwtSettings, keys: Awaitable[T]) -> T:

@@ -266,3 +266,28 @@ def test_a_kubernetes_login_tolerates(server, tmp_path, token_end, bundle_end, r
         server.put("acl/auth-method", {"Name": name, "Type": "kubernetes", "Config": config})
         server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": "web"})
         assert server.send("POST", "acl/login", {"AuthMethod": name, "BearerToken": token}, "").status == 200
+
+
+@pytest.mark.parametrize("damage", ["", "ab\n", "YWJj\n-----END CERTIFICATE-----\n", "!\n-----END CERTIFICATE-----\n"])
+def test_damaged_blocks_and_blank_lines_among_cas_are_skipped(server, issuer, tmp_path, damage):
+    damaged = f"-----BEGIN CERTIFICATE-----\n{damage}"
+    bundle = damaged + Path(Authority(tmp_path).ca).read_text().replace("\n", "\n\n")
+    assert log_in(server, {}, JWKSURL=f"{issuer}/keys", JWKSCACert=bundle) == "web"
+    method = {"Name": "damaged", "Type": "jwt", "Config": {"JWKSURL": f"{issuer}/keys", "JWKSCACert": damaged}}
+    assert server.send("PUT", "acl/auth-method", method).status == 500
+
+
+def test_a_key_set_may_have_capitals_and_lie_behind_nine_redirects(server):
+    def respond(request):
+        request.reply = key_set(a=rsa_key()).replace(b'"keys"', b'"Keys"')
+        return 302 if len(web.requests) <= 9 else 200
+
+    with serve(respond) as web:
+        assert log_in(server, {}, JWKSURL=f"http://{web.address}/keys") == "web"
+
+
+def test_a_centrally_configured_upstream_may_have_a_port_and_a_socket(server):
+    upstream = {"DestinationName": "db", "CentrallyConfigured": True, "LocalBindPort": 5, "LocalBindSocketPath": "s"}
+    proxy = {"DestinationServiceName": "web", "Upstreams": [upstream]}
+    service = {"Kind": "connect-proxy", "Service": "proxy", "Port": 1, "Proxy": proxy}
+    assert server.put("catalog/register", {"Node": "other", "Address": "127.0.0.1", "Service": service})

@@ -59,7 +59,7 @@ async def test_redirects_are_followed_only_if_allowed_and_never_out_of_tls(tmp_p
         question = HttpRequest("GET", f"{here.url}/from", authorities=here.ca)
         assert (await fetch(question)).status == 302
         assert (await fetch(question._replace(follow=True))).body == b"there"
-        for path, text in (("/out", "leaves TLS"), ("/loop", "stopped after 3 redirects"), ("/bad", "leaves TLS")):
+        for path, text in (("/out", "leaves TLS"), ("/loop", "stopped after 9 redirects"), ("/bad", "leaves TLS")):
             assert text in await refusal(question._replace(url=here.url + path, follow=True))
         assert plain.asked == []
         assert (await fetch(HttpRequest("GET", f"{plain.url}/from", follow=True))).body == b"plain"

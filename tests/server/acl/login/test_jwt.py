@@ -269,3 +269,16 @@ def test_a_discovered_issuer_must_match_the_token() -> None:
     with pytest.raises(LoginRefused, match="issued by a different provider"):
         verified(sign(good, kid="a"), chosen._replace(issuer="https://other/"))
     assert verified(sign(good, rsa_key("other"), kid="a")) is None
+
+
+def test_only_google_may_omit_the_scheme_of_its_issuer() -> None:
+    keys = jwt.parse_key_set(key_set(a=rsa_key()))
+
+    def verify(host: str) -> object:
+        token = jwt.parse_remote(sign(at() | {"iss": host}, kid="a"))
+        settings = remote()._replace(issuer="", audiences=())
+        return jwt.verify_discovered(settings, f"https://{host}", token, keys, NOW)
+
+    assert verify("accounts.google.com")
+    with pytest.raises(LoginRefused, match="different provider"):
+        verify("issuer")

@@ -91,7 +91,7 @@ async def test_an_issuer_is_found_by_discovery(tmp_path: Path) -> None:
         await verifier.check_reachable("jwt", found.config)
         assert (await verifier.verify(found, sign(usual(iss=here.url), kid="a"))).variables["value.sub"] == "alice"
         text = await refused(verifier, found, sign(usual(iss=here.url), rsa_key("b"), kid="a"))
-        assert text == "error verifying token: failed to verify signature: failed to verify id token signature"
+        assert text == "error validating signature: failed to verify signature: failed to verify id token signature"
         assert "different provider" in await refused(verifier, found, sign(usual(iss="corp"), kid="a"))
         for bad, text in (
             (document(issuer="https://other"), "issuer did not match"),
