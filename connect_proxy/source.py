@@ -16,6 +16,7 @@ from http_client.api.protocol import ApiConfig, ApiError, ApiResponse, join_path
 from mesh.snapshot.compat import CHECKS_NAMESPACES, parse_snapshot
 from mesh.snapshot.parts import Snapshot
 from mesh.traffic.observations import Observation
+from model.errors import UNRESOLVED_ACCESSOR, ACLNotFound, PermissionDenied
 
 log = logging.getLogger("lictor.connect.proxy")
 
@@ -25,7 +26,11 @@ REPORT_TIMEOUT = 10.0
 WAIT_SECONDS = 60
 MAX_INVALID_RESPONSES = 10
 """Consecutive invalid responses after which a proxy exits, rather than keep running with outdated intentions."""
+MAX_REFUSALS = 5
+"""Consecutive refusals of its token after which a proxy stops listening, since it would miss new denials."""
 MAX_RESPONSE_BYTES = 16 << 20
+_REFUSED_VERSION = "refused"
+"""Differs from the hash of every snapshot, so that the agent responds at once when it accepts the token again."""
 
 
 class SourceError(Exception):
@@ -40,6 +45,7 @@ class AgentSource:
         local_config = config._replace(params={key: value for key, value in config.params.items() if key == "ns"})
         self._api = AsyncApiClient(local_config, WAIT_SECONDS * 2, MAX_RESPONSE_BYTES, keep_alive=False)
         self._report_api = AsyncApiClient(local_config, REPORT_TIMEOUT, keep_alive=False)
+        self._has_token = bool(config.token)
         self._is_refused = False
         """Whether the agent has refused the last report."""
         self._proxy = proxy
@@ -51,11 +57,13 @@ class AgentSource:
     async def snapshots(self) -> AsyncIterator[Snapshot | None]:
         """Yield every new snapshot, or None if the namespace was deleted; retries while the agent is unreachable.
 
-        It waits for a proxy's registration. Raises SourceError when the agent rejects the first request, or keeps
-        sending invalid responses.
+        It waits for a proxy's registration. A snapshot has no listeners while the agent refuses the token. Raises
+        SourceError when the agent rejects the first request, or keeps sending invalid responses.
         """
         rejections = (400, 404) if isinstance(self._proxy, dict) else (400,)
         version, backoff, succeeded, invalid = "", Backoff(0.25, 5.0), False, 0
+        snapshot: Snapshot | None = None
+        refusals = 0
         while True:
             try:
                 response = await self._fetch(version)
@@ -66,6 +74,11 @@ class AgentSource:
                     version = ""
                     yield None
                     continue
+                refusals = refusals + 1 if self._is_token_refused(response) else 0
+                if refusals == MAX_REFUSALS and snapshot is not None and version:
+                    log.error("the proxy accepts no new connections while the agent refuses its token")
+                    version = _REFUSED_VERSION
+                    yield msgspec.structs.replace(snapshot, listeners=())
                 if response.status != 200:
                     raise ApiError(f"{response.status}: {response.text[:200]}", response.status)
                 snapshot = parse_snapshot(response.body)
@@ -89,6 +102,12 @@ class AgentSource:
             if current != version or not current:
                 version = current
                 yield snapshot
+
+    def _is_token_refused(self, response: ApiResponse) -> bool:
+        """Return whether the proxy's token is gone or has lost its permission; an outage of the servers is neither."""
+        if response.status != 403 or not self._has_token or UNRESOLVED_ACCESSOR in response.text:
+            return False
+        return ACLNotFound.TEXT in response.text or PermissionDenied.TEXT in response.text
 
     async def _fetch(self, version: str) -> ApiResponse:
         params = {"hash": version, "wait": f"{WAIT_SECONDS}s", CHECKS_NAMESPACES: "true"}

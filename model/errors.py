@@ -69,6 +69,10 @@ class KnownError(RpcError):
 # Access control
 
 
+UNRESOLVED_ACCESSOR = "primary-dc-down"
+"""Stands for a token's accessor in a denial while no server can resolve the token."""
+
+
 class AccessDenied(KnownError):
     """The token lacks a permission, or is unknown."""
 

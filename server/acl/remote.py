@@ -15,7 +15,7 @@ from eventloop.tasks import Tasks
 from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.rules import empty_rules
-from model.errors import ACLNotFound, RpcError
+from model.errors import UNRESOLVED_ACCESSOR, ACLNotFound, RpcError
 from model.metrics import METRICS
 from model.structs.acl import ACLToken, ACLTokenGetRequest, ACLTokenResponse
 from server.acl.resolver import Resolver, authorizer_of
@@ -225,7 +225,7 @@ class RemoteTokens:
         now = self._clock() - self._settings.token_ttl
         if policy in _CACHING_POLICIES and cached is not None:
             return cached._replace(at=now, is_extended=True)
-        accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else "primary-dc-down"
+        accessor = ANONYMOUS_ID if secret in ("", ANONYMOUS_SECRET) else UNRESOLVED_ACCESSOR
         known = cached.authorizer if cached is not None else None
         home, account = (known.home, known.account) if known is not None else ("", "")
         authorizer = TokenAuthorizer(accessor, empty_rules(), policy == "allow", home, account=account)

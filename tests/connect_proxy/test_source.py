@@ -11,10 +11,10 @@ import pytest
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import compose_response
 from connect_proxy.runner import run_proxy
-from connect_proxy.source import MAX_INVALID_RESPONSES, AgentSource, SourceError
+from connect_proxy.source import MAX_INVALID_RESPONSES, MAX_REFUSALS, AgentSource, SourceError
 from http_client.api.protocol import Agents, ApiConfig, parse_address
 from mesh.snapshot.parts import Snapshot
-from tests.connect_proxy.mesh import Authority, snapshot_of
+from tests.connect_proxy.mesh import Authority, public, snapshot_of
 from tests.support.process import free_ports
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nX-Consul-ContentHash: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
@@ -61,6 +61,38 @@ async def test_an_unknown_proxy_is_an_error_at_once(tmp_path: Path) -> None:
     async with await asyncio.start_unix_server(refuse, tmp_path / "agent"):
         with pytest.raises(SourceError, match="unknown"):
             await anext(AgentSource(config_of(tmp_path), {"Service": "web"}).snapshots())
+
+
+@pytest.mark.parametrize(
+    ("reason", "count", "is_closed"),
+    [
+        (b"ACL not found", MAX_REFUSALS + 1, True),
+        (b"ACL not found", MAX_REFUSALS - 1, False),
+        (b"Permission denied: token with AccessorID '1' lacks permission", MAX_REFUSALS, True),
+        (b"Permission denied: token with AccessorID 'primary-dc-down' lacks permission", MAX_REFUSALS, False),
+    ],
+)
+async def test_a_proxy_has_no_listeners_while_its_token_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reason: bytes, count: int, is_closed: bool
+) -> None:
+    known = msgspec.json.encode(snapshot_of(Authority(), "web", public()))
+    last = msgspec.json.encode(snapshot_of(Authority(), "last"))
+    refusal = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\n\r\n%b" % (len(reason), reason)
+    accepted = CHUNKED % (b"1", len(known), known)
+    answers = iter([accepted, *[refusal] * count, accepted, CHUNKED % (b"2", len(last), last)])
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(next(answers))
+        writer.close()
+
+    monkeypatch.setattr("connect_proxy.source.Backoff.next_delay", lambda _: 0)
+    listens = []
+    async with await asyncio.start_unix_server(serve, tmp_path / "agent"):
+        source = AgentSource(config_of(tmp_path), "web").snapshots()
+        while (snapshot := await anext(source)).service != "last":
+            listens.append(bool(snapshot.listeners))
+    assert listens == ([True, False, True] if is_closed else [True])
 
 
 async def test_a_proxy_exits_after_repeated_unreadable_responses(

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.process import free_ports
 from tests.support.tools import lacking
+from tests.system.drop_in.lab import acl_settings
 from tests.system.drop_in.web_server import serve
 
 
@@ -69,6 +70,34 @@ def test_upstreams_are_in_the_datacenter_of_the_flag(server, lab):
         with far.running("connect", "proxy", *called), server.running("connect", "proxy", *caller):
             server.until(lambda: responds(local))
             assert "heartbeat" in far.get("agent/checks")["db-proxy-ttl"]["Notes"]
+
+
+def test_a_proxy_serves_no_calls_while_its_token_lacks_the_permission(lab):
+    server = lab.start_server(acl=acl_settings())
+    public, local = free_ports(2)
+    token = server.create_token('service_prefix "db" { policy = "write" }')
+    granted = server.get("acl/token/self", token)
+    token_path, intention_path = f"acl/token/{granted['AccessorID']}", "connect/intentions/exact?destination=db&source="
+
+    def is_served():
+        try:
+            return responds(local)
+        except ConnectionError:
+            return False
+
+    with serve() as web:
+        register_proxy(server, "db", public, LocalServiceAddress="127.0.0.1", LocalServicePort=web.server_port)
+        server.put(intention_path + "me", {"Action": "allow"})
+        with (
+            server.running("connect", "proxy", "-proxy-id=db-proxy", CONSUL_HTTP_TOKEN=token),
+            server.running("connect", "proxy", "-service=me", f"-upstream=db:{local}"),
+        ):
+            server.until(is_served)
+            server.put(token_path, {"Policies": []})
+            server.put(intention_path + "other", {"Action": "deny"})  # Ends the proxy's long poll.
+            server.until(lambda: not is_served())
+            server.put(token_path, {"Policies": granted["Policies"]})
+            server.until(is_served)
 
 
 def test_troubleshoot_knows_queries_and_directly_dialed_services(lab):
