@@ -7,7 +7,7 @@ blocks and keys are ignored, as Consul does. `model.acl.namespace_rules` says wh
 
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import IntEnum
 from typing import Any, NamedTuple
 
@@ -174,12 +174,29 @@ def _parse_resources(
             for label, body in _labelled_blocks(by_name.get(kind + suffix), kind + suffix, problems):
                 with _collect_errors(problems):
                     _parse_named_rule(ineffective if label is None else rules, kind, suffix, label or "", body)
+                if label is None:
+                    _parse_merged_denials(rules, kind, suffix, body)
     for name, level in ineffective.cluster.items():
         if _restricts(level, default_allow and name != "acl"):  # The default policy never allows "acl".
             _add_grant(rules.cluster, name, level)
     for key, level in _named_grants(ineffective):
         if _restricts(level, default_allow):
             _add_named_grant(rules, key, level, yields=level is not Level.DENY)
+
+
+def _parse_merged_denials(rules: Rules, kind: Resource, suffix: str, body: dict[str, Any]) -> None:
+    """Add the denials of the labelled blocks that follow one without a label, which HCL merges into its body.
+
+    Their grants stay without effect, because stored policies must not gain permissions.
+    """
+    blocks = {label: value for label, value in body.items() if isinstance(value, dict | list)}
+    merged = empty_rules()
+    for label, block in _labelled_blocks(blocks, kind + suffix, []):
+        with suppress(RulesError):
+            _parse_named_rule(merged, kind, suffix, label or "", block)
+    for key, level in _named_grants(merged):
+        if level is Level.DENY:
+            _add_named_grant(rules, key, level, yields=False)
 
 
 def _restricts(level: Level, default_allow: bool) -> bool:

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm, get_default_algorithms
 from jwt.exceptions import PyJWTError
 from jwt.utils import base64url_decode
@@ -25,6 +26,7 @@ MAX_TOKEN = 64 << 10
 MAX_KEYS = 256
 """Maximum keys in one key set."""
 _RSA = frozenset(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"))
+_PSS_HASHES = {"PS256": hashes.SHA256(), "PS384": hashes.SHA384(), "PS512": hashes.SHA512()}
 _CURVES = {"secp256r1": frozenset(("ES256",)), "secp384r1": frozenset(("ES384",)), "secp521r1": frozenset(("ES512",))}
 _EDWARDS = frozenset(("EdDSA",))
 _PUBLIC_MEMBERS = frozenset(("kty", "n", "e", "crv", "x", "y"))
@@ -83,6 +85,8 @@ def _string(value: object) -> str:
 
 
 def _parse_key(row: dict[str, Any]) -> PublicKey | None:
+    if row.get("d"):  # Whoever can read the key set can sign with this key.
+        return None
     members = {name: value for name, value in row.items() if name in _PUBLIC_MEMBERS and value is not None}
     kinds = {"RSA": RSAAlgorithm.from_jwk, "EC": ECAlgorithm.from_jwk, "OKP": OKPAlgorithm.from_jwk}
     load = kinds.get(_string(row.get("kty")))
@@ -141,11 +145,23 @@ def _verify_signature(token: Token, keys: Iterable[PublicKey], algorithms: froze
         if token.algorithm not in _algorithms_of(key):
             continue
         try:
-            if _ALGORITHMS[token.algorithm].verify(f"{header}.{payload}".encode(), key, base64url_decode(signature)):
+            if _has_signed(key, token.algorithm, f"{header}.{payload}".encode(), base64url_decode(signature)):
                 return base64url_decode(payload)
         except (PyJWTError, ValueError, TypeError, UnsupportedAlgorithm):
             continue
     return None
+
+
+def _has_signed(key: PublicKey, algorithm: str, content: bytes, signature: bytes) -> bool:
+    if not (algorithm in _PSS_HASHES and isinstance(key, rsa.RSAPublicKey)):
+        return _ALGORITHMS[algorithm].verify(content, key, signature)
+    # PyJWT requires a salt as long as the hash, but Go and OpenSSL sign with the longest one by default.
+    digest = _PSS_HASHES[algorithm]
+    try:
+        key.verify(signature, content, padding.PSS(padding.MGF1(digest), padding.PSS.AUTO), digest)
+    except InvalidSignature:
+        return False
+    return True
 
 
 def verify_by_keys(settings: JwtSettings, text: str, now: float) -> dict[str, Any]:

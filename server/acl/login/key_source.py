@@ -144,7 +144,8 @@ class KeySource:
 
 
 def _get_request(url: str, authorities: str) -> HttpRequest:
-    return HttpRequest("GET", url, (("Accept", "application/json"),), authorities=authorities, follow=True)
+    accept = "application/json, */*;q=0.1"  # Some issuers offer only `application/jwk-set+json`.
+    return HttpRequest("GET", url, (("Accept", accept),), authorities=authorities, follow=True)
 
 
 def _max_age(response: HttpResponse) -> float:

@@ -50,7 +50,6 @@ MAX_REQUESTS = 32
 _RETRY_DELAY = 0.2
 """Seconds before the first retry of a request to AWS; doubled each time."""
 _KUBERNETES_RETRIES = 10
-_WITHOUT_WHITESPACE = str.maketrans("", "", " \t\r\n")
 
 
 class BrowserLogin(NamedTuple):
@@ -183,7 +182,7 @@ class Verifier:
         return settings, oidc.parse_provider(issuer_keys.document)
 
     async def _claims(self, method: ACLAuthMethod, settings: JwtSettings, bearer_token: str) -> dict[str, Any]:
-        bearer_token = bearer_token.translate(_WITHOUT_WHITESPACE)  # One from a file often ends with a newline.
+        bearer_token = "".join(bearer_token.split())  # One from a file often ends with a newline.
         if settings.keys:
             return jwt.verify_by_keys(settings, bearer_token, self._now())
         token = jwt.parse_remote(bearer_token)

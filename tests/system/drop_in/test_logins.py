@@ -9,6 +9,8 @@ from pathlib import Path
 
 import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import padding
+from cryptography.hazmat.primitives.hashes import SHA256
 
 from tests.server.acl.login.tokens import key_set, pem, rsa_key, usual
 from tests.support.certificates import Authority
@@ -173,6 +175,23 @@ def test_rules_without_effect_lift_no_restriction_where_the_default_allows(lab):
     assert not allows(server, ['key_prefix { policy = "list" }', 'key_prefix "" { policy = "read" }'], "key", "list")
 
 
+@pytest.mark.parametrize(
+    ("rules", "resource"),
+    [
+        ('service { policy = "read" }\nservice "a" { policy = "deny" }', "service"),
+        ('service { policy = "read" }\nservice "a" { policy = "read" intentions = "deny" }', "intention"),
+        ('{"service_prefix": {"policy": "read", "a": {"policy": "deny"}}}', "service"),
+    ],
+)
+def test_a_denial_holds_after_a_rule_without_a_name(server, rules, resource):
+    assert not allows(server, ['service_prefix "" { policy = "write" }', rules], resource, "read")
+
+
+@pytest.mark.usefixtures("lictor_only")
+def test_a_grant_has_no_effect_after_a_rule_without_a_name(server):
+    assert not allows(server, ['node { policy = "read" }\nnode "a" { policy = "write" }'], "node", "write")
+
+
 def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
     policy = server.put("acl/policy", {"Name": "gone"})["ID"]
     token = server.put("acl/token", {"Policies": [{"ID": policy}]})
@@ -284,6 +303,34 @@ def test_a_key_set_may_have_capitals_and_lie_behind_nine_redirects(server):
 
     with serve(respond) as web:
         assert log_in(server, {}, JWKSURL=f"http://{web.address}/keys") == "web"
+
+
+def test_a_key_set_may_be_offered_only_in_its_own_media_type(server):
+    def respond(request):
+        request.reply = key_set(a=rsa_key())
+        return 200 if "*/*" in request.headers.get("Accept", "*/*") else 406
+
+    with serve(respond) as web:
+        assert log_in(server, {}, JWKSURL=f"http://{web.address}/keys") == "web"
+
+
+def test_a_published_private_key_verifies_nothing(server, issuer, tmp_path):
+    key = jwt.algorithms.RSAAlgorithm.to_jwk(rsa_key(), as_dict=True)
+    (tmp_path / "keys").write_text(json.dumps({"keys": [key]}))
+    assert log_in(server, {}, JWKSURL=f"{issuer}/keys") == 500
+
+
+@pytest.mark.parametrize(("signer", "ending", "status"), [("", "", 200), ("", "\xa0", 200), ("other", "", 500)])
+def test_a_pss_signature_may_have_the_longest_salt(server, signer, ending, status):
+    name = str(uuid.uuid4())
+    server.put("acl/auth-method", {"Name": name, "Type": "jwt", "Config": {"JWTValidationPubKeys": [pem(rsa_key())]}})
+    server.put("acl/binding-rule", {"AuthMethod": name, "BindType": "service", "BindName": "web"})
+    signed = jwt.encode(usual(aud=None), rsa_key(), "PS256").rpartition(".")[0]
+    scheme = padding.PSS(padding.MGF1(SHA256()), padding.PSS.MAX_LENGTH)
+    key = rsa_key(signer) if signer else rsa_key()
+    signature = jwt.utils.base64url_encode(key.sign(signed.encode(), scheme, SHA256())).decode()
+    login = {"AuthMethod": name, "BearerToken": f"{signed}.{signature}{ending}"}
+    assert server.send("POST", "acl/login", login, "").status == status
 
 
 def test_a_centrally_configured_upstream_may_have_a_port_and_a_socket(server):
