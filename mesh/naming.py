@@ -460,6 +460,11 @@ def peer_cluster(service: ServiceRef, peer: str, trust_domain: str) -> str:
     return f"{service.name}.{spelled(service.namespace)}.{peer}.external.{trust_domain}"
 
 
+def query_cluster_alias(query: str, datacenter: str, trust_domain: str) -> str:
+    """Return Consul's name for the cluster of a prepared query."""
+    return f"{query}.default.{datacenter}.query.{trust_domain}"
+
+
 def cluster_variant(cluster: str, *variants: str) -> str:
     """Return the name of a cluster's copy with other settings, such as a port; empty `variants` are ignored."""
     variant = "-".join(filter(None, variants))

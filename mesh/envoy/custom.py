@@ -11,7 +11,8 @@ from envoy.config.listener.v3 import listener_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb2
-from google.protobuf import any_pb2, json_format
+from google.protobuf import any_pb2, descriptor_pool, json_format
+from xds.type.v3 import typed_struct_pb2
 
 from mesh.envoy.http.jwt import jwt_filter
 from mesh.envoy.http.normalization import set_normalization
@@ -24,6 +25,8 @@ from mesh.requests import Normalization
 from mesh.snapshot.parts import Cluster, Listener, TcpProxy
 
 _TYPES = "type.googleapis.com/"
+_EXTENSION_TYPES = f"{_TYPES}envoy.extensions."
+_TYPED_STRUCT = _TYPES + typed_struct_pb2.TypedStruct.DESCRIPTOR.full_name
 _HTTP = http_connection_manager_pb2.HttpConnectionManager
 
 
@@ -38,6 +41,7 @@ def parse_message(text: str, kind: type[Any]) -> Message:
         if not isinstance(document, dict):
             raise CustomError(f"expected an object, not {type(document).__name__}")
         _load_types(document)
+        document = {key: _wrap_unknown_extensions(value) for key, value in document.items()}
         if "@type" not in document:
             return json_format.ParseDict(document, kind())
         wrapped = json_format.ParseDict(document, any_pb2.Any())
@@ -60,6 +64,28 @@ def _load_types(node: object) -> None:
     elif isinstance(node, list):
         for value in node:
             _load_types(value)
+
+
+def _wrap_unknown_extensions(node: object) -> object:
+    """Leave it to Envoy to parse the extensions without generated modules, such as those of its contrib builds."""
+    if isinstance(node, list):
+        return [_wrap_unknown_extensions(value) for value in node]
+    if not isinstance(node, dict):
+        return node
+    if _is_unknown_extension(node.get("@type")):
+        fields = {key: value for key, value in node.items() if key != "@type"}
+        return {"@type": _TYPED_STRUCT, "type_url": node["@type"], "value": fields}
+    return {key: _wrap_unknown_extensions(value) for key, value in node.items()}
+
+
+def _is_unknown_extension(kind: object) -> bool:
+    if not isinstance(kind, str) or not kind.startswith(_EXTENSION_TYPES):
+        return False
+    try:
+        descriptor_pool.Default().FindMessageTypeByName(kind.removeprefix(_TYPES))
+    except KeyError:
+        return True
+    return False
 
 
 @cache

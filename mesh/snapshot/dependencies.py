@@ -37,6 +37,7 @@ from mesh.snapshot.endpoints import (
     pod_ports,
     tagged_addresses,
     wake_timeout,
+    without_critical_checks,
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.wasm.references import Module
@@ -526,7 +527,8 @@ class QueryResult(Dependency[QueryInstances], frozen=True):
         return PreparedQueryExecuteRequest(query_id_or_name=self.query, datacenter=self.datacenter, connect=True)
 
     def extract(self, reply: PreparedQueryExecuteResponse) -> QueryInstances:
-        endpoints = endpoints_of(reply.nodes or (), wan=reply.datacenter != (self.origin or self.datacenter))
+        rows = map(without_critical_checks, reply.nodes or ())  # Any such check is among the query's `IgnoreCheckIDs`.
+        endpoints = endpoints_of(rows, wan=reply.datacenter != (self.origin or self.datacenter))
         services = [row.service for row in reply.nodes or ()]
         waits = wake_timeout(services), handshake_delay(services)
         has_grpc = any(map(is_grpc_program, filter(None, services)))

@@ -22,6 +22,7 @@ from model.kinds import (
     CRITICAL,
     MAX_WAKE_TIMEOUT,
     NODE_MAINTENANCE,
+    PASSING,
     SERVICE_MAINTENANCE,
     WAKE_TIMEOUT,
     WARNING,
@@ -231,6 +232,12 @@ def failing_endpoints(rows: Iterable[CheckServiceNode], wan: bool, port_name: st
     return endpoints_of(unchecked, wan, port_name=port_name)
 
 
+def without_critical_checks(row: CheckServiceNode) -> CheckServiceNode:
+    """Return an instance with the health that its other checks give it."""
+    checks = [check for check in row.checks or () if check.status != CRITICAL]
+    return CheckServiceNode(node=row.node, service=row.service, checks=checks)
+
+
 def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, port_name: str = "") -> Endpoint | None:
     """Return the endpoint of an instance; None if it is unreachable, or may not get traffic.
 
@@ -241,7 +248,7 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
     if service is None or node is None or WITHDRAWN in (service.tagged_addresses or ()):
         return None
     statuses = {check.status for check in row.checks or ()}
-    if CRITICAL in statuses or (only_passing and WARNING in statuses):
+    if CRITICAL in statuses or (only_passing and statuses - {PASSING}):
         return None
     weights = service.weights
     weight = 1 if weights is None else weights.warning if WARNING in statuses else weights.passing

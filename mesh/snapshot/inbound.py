@@ -196,10 +196,9 @@ def compose_plain_proxy(draft: Draft, port: InboundPort) -> TcpProxy | HttpProxy
     reads_requests = isinstance(secure, HttpProxy) and (bool(draft.policies) or requires_request_filter(draft))
     if _checks_plain_callers(draft) or authorization.has_policies or reads_requests:
         return checking_plain_proxy(draft, secure, for_plain_callers(authorization, _checks_plain_callers(draft)))
-    local = (WeightedCluster(draft.local_cluster_name(port.name)),)
-    return (
-        TcpProxy(secure.clusters, idle_timeout=secure.idle_timeout) if isinstance(secure, TcpProxy) else TcpProxy(local)
-    )
+    if isinstance(secure, TcpProxy):
+        return TcpProxy(secure.clusters, idle_timeout=secure.idle_timeout, max_connections=secure.max_connections)
+    return TcpProxy((WeightedCluster(draft.local_cluster_name(port.name)),), max_connections=secure.max_connections)
 
 
 def local_endpoint(draft: Draft, number: int, has_udp: bool = False) -> tuple[Endpoint, str]:

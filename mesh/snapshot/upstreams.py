@@ -76,8 +76,22 @@ class Upstreams:
                 custom=self._custom_listener(upstream, settings),
             )
         )
+        if self._draft.listeners[-1].custom and (alias := self._cluster_alias(upstream)):
+            cluster = self._draft.clusters[traffic.clusters[0].cluster]
+            endpoints = self._draft.endpoints.get(cluster.name)
+            self._draft.add_cluster(msgspec.structs.replace(cluster, name=alias), endpoints)
         if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.protocol):
             add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
+
+    def _cluster_alias(self, upstream: Upstream) -> str:
+        """Return the name by which a listener that was written for Consul finds a cluster; "" if that is ours."""
+        if upstream.destination_type == PREPARED_QUERY:
+            datacenter = upstream.datacenter or self._draft.datacenter
+            return naming.query_cluster_alias(upstream.destination_name, datacenter, self._trust_domain)
+        bundle = self._draft.peers.get(upstream.destination_peer)
+        if bundle is None or upstream.destination_port:
+            return ""
+        return naming.peer_cluster(destination_of(upstream), bundle.peer, bundle.trust_domain)
 
     def filter_chains(self, upstream: Upstream, addresses: tuple[str, ...], dialed: int = 0) -> list[FilterChain]:
         """Return the chains for calls to an upstream, or for those `dialed` at a number; none while it is unknown.

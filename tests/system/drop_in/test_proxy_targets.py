@@ -150,3 +150,23 @@ def test_a_transparent_proxy_without_central_settings_keeps_its_gateway_mode(sha
     with Mesh(client, client.folder / "mesh") as mesh:
         start_transparent_sidecar(mesh, "loner", MeshGateway={"Mode": "local"})
         until(lambda: ("127.0.7.3", 1) in list_endpoints(mesh, "loner", "moved."))
+
+
+def list_healthy(mesh, proxy, prefix):
+    """Return the addresses that get calls; Consul also sends the others."""
+    configs = [item["endpoint_config"] for item in read_dump(mesh, proxy, "dynamic_endpoint_configs")]
+    return {
+        endpoint["endpoint"]["address"]["socket_address"]["address"]
+        for config in configs
+        for group in config.get("endpoints", ())
+        for endpoint in group.get("lb_endpoints", ())
+        if config["cluster_name"].startswith(prefix) and endpoint["health_status"] == "HEALTHY"
+    }
+
+
+def test_a_subset_with_only_passing_leaves_out_every_other_status(server, mesh):
+    server.write_entry("service-resolver", "picky", DefaultSubset="good", Subsets={"good": {"OnlyPassing": True}})
+    for number, status in enumerate(("passing", "warning", "unknown", "maintenance"), 1):
+        register_proxy(server, f"127.0.9.{number}", "picky", status)
+    start_sidecar(mesh, "chooser", Upstreams=[{"DestinationName": "picky", "LocalBindPort": free_ports(1)[0]}])
+    assert until(lambda: list_healthy(mesh, "chooser", "good.picky.")) == {"127.0.9.1"}

@@ -66,6 +66,25 @@ def exchange(address, data=b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
             return ""
 
 
+def tcp_proxy_to(cluster):
+    return {
+        "@type": f"{TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+        "stat_prefix": "x",
+        "cluster": cluster,
+    }
+
+
+def listener_config(port, network_filter):
+    """Return the `Config` of an upstream with a custom listener."""
+    listener = {
+        "@type": f"{TYPES}.config.listener.v3.Listener",
+        "name": "own",
+        "address": {"socket_address": {"address": "127.0.0.1", "port_value": port}},
+        "filter_chains": [{"filters": [{"name": "own", "typed_config": network_filter}]}],
+    }
+    return {"envoy_listener_json": json.dumps(listener)}
+
+
 def test_a_request_without_the_token_of_a_permission_gets_no_later_allowance(server, mesh, ports):
     provider, sign = issuer("login")
     server.put("config", provider)
@@ -177,15 +196,9 @@ def test_a_custom_listener_finds_a_custom_cluster_by_its_name(mesh):
     (port,) = free_ports(1)
     source = {"eds_config": {"ads": {}, "resource_api_version": "V3"}}
     cluster = {"name": "own", "connect_timeout": "5s", "type": "EDS", "eds_cluster_config": source}
-    proxy = {"@type": f"{TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy", "stat_prefix": "x", "cluster": "own"}
-    listener = {
-        "name": "own",
-        "address": {"socket_address": {"address": "127.0.0.1", "port_value": port}},
-        "filter_chains": [{"filters": [{"name": "envoy.filters.network.tcp_proxy", "typed_config": proxy}]}],
-    }
     config = {
         "envoy_cluster_json": json.dumps({"@type": f"{TYPES}.config.cluster.v3.Cluster", **cluster}),
-        "envoy_listener_json": json.dumps({"@type": f"{TYPES}.config.listener.v3.Listener", **listener}),
+        **listener_config(port, tcp_proxy_to("own")),
     }
     mesh.service(
         "custom", proxy={"Upstreams": [{"DestinationName": "custom", "LocalBindPort": port, "Config": config}]}
@@ -251,7 +264,7 @@ def test_the_built_in_proxy_prefers_passing_instances(server, mesh):
             proxy.kill()
 
 
-def test_a_peer_decides_the_protocol_of_its_service(shared_lab, server, mesh):
+def test_a_peer_decides_the_protocol_of_its_service_and_the_name_of_the_cluster(shared_lab, server, mesh):
     peer = shared_lab.start_server(datacenter="east")
     establish_peering(server, peer)
     peer.write_entry("exported-services", "default", Services=[{"Name": "far", "Consumers": [{"Peer": "dc1"}]}])
@@ -265,6 +278,11 @@ def test_a_peer_decides_the_protocol_of_its_service(shared_lab, server, mesh):
         mesh.service("near", proxy={"Upstreams": [upstream | {"Config": {"protocol": "http"}}]})
         until(lambda: ask(port) == (200, "far"))
         assert "x-request-id" not in service.headers
+        cluster = f"far.default.east.external.{peer.get('connect/ca/roots')['TrustDomain']}"
+        (port,) = free_ports(1)
+        upstream |= {"LocalBindPort": port, "Config": listener_config(port, tcp_proxy_to(cluster))}
+        mesh.service("nearby", proxy={"Upstreams": [upstream]})
+        until(lambda: ask(port) == (200, "far"))
 
 
 def test_a_path_exposed_with_http2_reaches_a_service_with_http1(mesh):
@@ -283,3 +301,53 @@ def test_the_mode_of_a_socket_may_have_any_of_gos_prefixes(mesh, tmp_path_factor
     ]
     mesh.service("modes", proxy={"Upstreams": upstreams})
     until(lambda: [path.stat().st_mode & 0o777 for path in folder.iterdir()] == [0o660] * len(modes))
+
+
+def test_a_query_leads_to_an_instance_whose_critical_check_it_ignores(server, mesh):
+    (port,) = free_ports(1)
+    server.call("POST", "query", {"Name": "lenient", "Service": {"Service": "ailing", "IgnoreCheckIDs": ["disk"]}})
+    server.put("agent/check/register", {"ID": "disk", "Name": "disk", "TTL": "1h", "Status": "critical"})
+    try:
+        upstream = {"DestinationType": "prepared_query", "DestinationName": "lenient", "LocalBindPort": port}
+        mesh.service("ailing", proxy={"Upstreams": [upstream]})
+        until(lambda: exchange(("127.0.0.1", port)) == "ailing", interval=0.5)
+    finally:
+        server.put("agent/check/deregister/disk")
+
+
+def test_the_limit_of_inbound_connections_also_holds_for_callers_without_tls(server, mesh):
+    server.write_entry(
+        "service-defaults", "narrow", Protocol="tcp", MutualTLSMode="permissive", MaxInboundConnections=1
+    )
+    service = Service("narrow")
+    mesh.callback(service.shutdown)
+    address = "127.0.0.10", service.server_port
+    proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": free_ports(1)[0]}}
+    sidecar = {"Address": address[0], "Port": address[1], "Checks": [PASSING], "Proxy": proxy}
+    server.put("agent/service/register", {"Name": "narrow", "Port": address[1], "Connect": {"SidecarService": sidecar}})
+    mesh.envoy("narrow")
+    until(lambda: exchange(address) == "narrow")
+
+    def is_second_refused():
+        with socket.create_connection(address, timeout=10) as first:
+            first.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+            return first.recv(4096) and exchange(address) == ""
+
+    until(is_second_refused)
+
+
+def test_a_custom_listener_may_have_a_filter_of_envoys_contrib_builds(mesh):
+    (port,) = free_ports(1)
+    mysql = {"@type": f"{TYPES}.extensions.filters.network.mysql_proxy.v3.MySQLProxy", "stat_prefix": "x"}
+    config = listener_config(port, mysql)
+    mesh.service("shop", proxy={"Upstreams": [{"DestinationName": "db", "LocalBindPort": port, "Config": config}]})
+    until(lambda: "mysql_proxy.v3.MySQLProxy" in mesh.log("shop"))  # This build of Envoy looks for the filter in vain.
+
+
+def test_a_custom_listener_finds_the_cluster_of_a_query(server, mesh):
+    (port,) = free_ports(1)
+    server.call("POST", "query", {"Name": "find", "Service": {"Service": "found"}})
+    cluster = f"find.default.dc1.query.{server.get('connect/ca/roots')['TrustDomain']}"
+    upstream = {"DestinationType": "prepared_query", "DestinationName": "find", "LocalBindPort": port}
+    mesh.service("found", proxy={"Upstreams": [upstream | {"Config": listener_config(port, tcp_proxy_to(cluster))}]})
+    until(lambda: ask(port) == (200, "found"), interval=0.5)
