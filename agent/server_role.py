@@ -52,7 +52,7 @@ class ServerRole:
 
     def fair_share(self) -> float:
         """Return how many streams of proxies this server should have at most."""
-        return fair_share(self.server.fsm.store)
+        return fair_share(self.server)
 
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges of the server."""

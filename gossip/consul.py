@@ -2,7 +2,7 @@
 
 import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from gossip.core import Member, Status
@@ -94,6 +94,13 @@ def parse_server(member: Member) -> ServerInfo | None:
         release=read_release(member),
         segments=tags.get(SEGMENTS_TAG, ""),
     )
+
+
+def drop_former_names(servers: Sequence[ServerInfo]) -> list[ServerInfo]:
+    """Return the servers without the former names of running ones, which a pool keeps as failed or left for days."""
+    running = (Status.ALIVE, Status.LEAVING)
+    running_ids = {server.id for server in servers if server.status in running}
+    return [server for server in servers if server.status in running or server.id not in running_ids]
 
 
 def find_log_format(members: Iterable[Member], address: str) -> int | None:

@@ -22,6 +22,7 @@ from gossip.consul import (
     SERVER_ROLE,
     ServerInfo,
     check_admission,
+    drop_former_names,
     find_log_format,
     list_older_addresses,
     parse_server,
@@ -41,6 +42,7 @@ from model.errors import FORWARDED, NoLeader, NoPathToDatacenter, RpcError
 from model.go.errors import format_address
 from model.load import USAGE
 from model.metrics import METRICS
+from model.store import topics
 from model.store.row_keys import (
     CoordinateKey,
 )
@@ -455,7 +457,7 @@ class Server(GossipPools):
     def servers(self) -> list[ServerInfo]:
         """Return the servers of this datacenter in the pool."""
         infos = filter(None, map(parse_server, self.lan_servers()))
-        return [info for info in infos if info.datacenter == self.datacenter]
+        return drop_former_names([info for info in infos if info.datacenter == self.datacenter])
 
     def _on_leader_change(self, leader: RaftServer | None) -> None:
         if leader is not None and self.fsm.history is not None:
@@ -496,6 +498,7 @@ class Server(GossipPools):
         if server is not None:
             self.segments.on_server_event()
             self.agent_streams.on_server_event()
+            self.fsm.store.watches.fire([topics.READY_SERVERS])
         if self.wan is not None:
             self.wan.on_lan_event(event)
         self._update_older_servers(event)

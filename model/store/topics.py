@@ -18,7 +18,7 @@ Topic = tuple[str, ...]
 EVERYTHING: Topic = ("*",)
 """Recorded when the whole state is replaced."""
 READY_SERVERS: Topic = ("ready-servers",)
-"""Touched by autopilot's observations, not by a command."""
+"""Touched by gossip and by autopilot's observations, not by a command."""
 
 # Namespaces. The topics of keys, sessions and the catalog are those of `default`, until `within` narrows them.
 

@@ -38,8 +38,8 @@ class AutopilotLoop:
         self._context = context
         self._disks: dict[str, str] = {}
         """The disks of the servers that responded, by their IDs."""
-        self._unready_ids: set[str] | None = None
-        """The unready servers when watches were last woken."""
+        self._announced_ids: tuple[set[str], set[str]] | None = None
+        """The members of Raft, and the unready ones, when watches were last woken."""
 
     @property
     def _config(self) -> AutopilotConfig:
@@ -81,8 +81,9 @@ class AutopilotLoop:
                 _LAST_CONTACT.add(row.last_contact / 1e6)
         now, clock = context.now_nanoseconds() / 1e9, asyncio.get_running_loop().time()
         context.autopilot.observe(raft.servers, members, stats, leader_id, self._config, now, clock)
-        if context.autopilot.unready_ids != self._unready_ids:
-            self._unready_ids = context.autopilot.unready_ids
+        ids = {server.id for server in raft.servers}, context.autopilot.unready_ids
+        if ids != self._announced_ids:
+            self._announced_ids = ids
             context.fsm.store.watches.fire([topics.READY_SERVERS])
 
     def _describe(self, row: ServerMember) -> Member:

@@ -29,7 +29,7 @@ from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DCSpecificRequest, DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
-from server.endpoints.acl.removals import is_removed, query_removal
+from server.endpoints.acl.removals import id_key, is_removed, query_removal
 from server.endpoints.membership.calls import find_servers_with_other_segments
 from server.query.context import Context
 from server.query.writes import propose
@@ -159,6 +159,8 @@ class Reconciler:
         self._raft = raft
         self._ids: dict[str, str] = {}
         """The last known IDs of live members, by their names."""
+        self._spellings: dict[str, str] = {}
+        """How live members spell their names. The catalog ignores case, and gossip does not."""
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
         self._removals: dict[str, tuple[float, Member]] = {}
@@ -182,6 +184,13 @@ class Reconciler:
 
     async def reconcile_member(self, member: Member) -> None:
         """Reconcile the catalog and Raft with one member (without a status if reaped). Raises RaftError, RpcError."""
+        name = NodeName(member.name)
+        if member.status is Status.ALIVE:
+            self._spellings[name] = member.name
+        elif self._spellings.get(name, member.name) != member.name:
+            return  # Its node belongs to a live member now.
+        else:
+            self._spellings.pop(name, None)
         if member.status in (Status.ALIVE, Status.FAILED):
             if self._keep_out(member) or (member.status is Status.FAILED and await self._keep_for_proxies(member)):
                 return
@@ -361,7 +370,8 @@ class Reconciler:
         if member.name == self._context.node_name:
             return  # A leader that leaves is removed by the next one.
         server = parse_server(member)
-        if server is not None and server.id in {raft_server.id for raft_server in self._raft.servers}:
+        raft_ids = {raft_server.id for raft_server in self._raft.servers}
+        if server is not None and server.id in raft_ids and not self._is_renamed(server):
             try:
                 log.info("removing server from Raft: id=%s", server.id)
                 await self._raft.remove_server(server.id, timeout=10.0)
@@ -374,6 +384,13 @@ class Reconciler:
             log.info("deregistering member: member=%s reason=left", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
+
+    def _is_renamed(self, server: ServerInfo) -> bool:
+        """Return whether a server runs under another name. One that was removed under its former name does not stay."""
+        if self._context.fsm.store.metadata.value(id_key(server.id)):
+            return False
+        members = self._context.server_members()
+        return any(other.id == server.id and other.name != server.name and other.status == "alive" for other in members)
 
     async def _keep_for_proxies(self, member: Member) -> bool:
         """Return whether an agent that has left or failed is in its grace period; see `mesh.services.stopped_agents`.
@@ -408,6 +425,7 @@ class Reconciler:
 
     async def reconcile_all(self, members: list[Member]) -> None:
         """Reconcile all members, and remove nodes that are no longer in the pool. Raises RaftError, RpcError."""
+        self._spellings = {NodeName(member.name): member.name for member in members if member.status is Status.ALIVE}
         await self.reconcile(members)
         catalog, now, slices = self._context.fsm.store.catalog, self._clock(), Slices()
         member_names, absent = {NodeName(member.name) for member in members}, {}

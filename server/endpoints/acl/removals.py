@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 
+from gossip.consul import parse_server
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
@@ -67,7 +68,7 @@ async def record_removal(context: Context, args: RemovalRequest) -> list[str]:
 
 @serialize_writes
 async def _write_tombstones(context: Context, node: str) -> None:
-    keys = [id_key(member.id) for member in context.server_members() if member.name == node]
+    keys = [id_key(server.id) for server in map(parse_server, context.find_in_pools(node)) if server is not None]
     if _is_invited(context, node):
         keys.append(_name_key(node))
     for key in keys:

@@ -9,18 +9,19 @@ from typing import Any, NamedTuple
 from mesh.envoy.log_format import admin_log
 from model.codec.protobuf import Message
 from model.errors import RpcError
-from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, SERF_HEALTH, ServiceKind
+from model.go.errors import split_address
+from model.kinds import CONNECT_PROXY, PROXY_KINDS, ServiceKind
 from model.namespaces import DEFAULT_PARTITION, Stored, is_valid_name, partition_problem, resolve, spelled
 from model.store import topics
 from model.store.watches import Watch
-from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
+from model.structs.catalog import AccessLogsConfig, Node, NodeService
 from model.uuids import UUID
 from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import EMPTY, Empty, unary
 from server.endpoints.grpc.public import read_settled, require_current, require_token, stream
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context
+from server.query.context import Context, ServerMember
 from server.query.merged_proxies import with_central_defaults
 from server.state.store import Store
 
@@ -135,9 +136,7 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
             raise
 
     def servers(args: _ServersQuery, watch: Watch) -> _Servers:
-        watch.track(topics.READY_SERVERS)
-        live, unready_ids = _list_servers(context.fsm.store, watch, args.wan).servers, context.autopilot.unready_ids
-        return _Servers([server for server in live if server.id not in unready_ids] or live)
+        return _list_servers(context, watch, args.wan)
 
     return {
         f"{DATAPLANE}GetSupportedDataplaneFeatures": unary(EMPTY, _FEATURES_RESPONSE, features),
@@ -208,32 +207,34 @@ def _access_logs(logs: AccessLogsConfig) -> list[str]:
     return [json.dumps(logger)] if logger is not None else []
 
 
-def find_live_servers(store: Store, watch: Watch | None) -> list[CheckServiceNode]:
-    """Return the servers that the leader last saw alive. Other checks of their nodes, and maintenance, do not count."""
-    instances, _ = store.catalog.service_instances("consul", watch)
-    rows = store.catalog.with_checks(row for row in instances if "raft_version" in (row.service.meta or {}))
-    return [
-        row
-        for row in rows
-        if any(check.check_id == SERF_HEALTH and check.status != CRITICAL for check in row.checks or ())
-    ]
+def find_ready_servers(context: Context) -> list[ServerMember]:
+    """Return the members of Raft that gossip shows alive, without unhealthy non-voters unless no others remain.
+
+    The catalog does not decide: it stands still without a leader, and a restore brings back the servers of its time.
+    """
+    raft_ids, unready_ids = {server.id for server in context.raft.servers}, context.autopilot.unready_ids
+    alive = {member.id: member for member in context.server_members() if member.status == "alive"}
+    live = [member for member in alive.values() if member.id in raft_ids]
+    return [member for member in live if member.id not in unready_ids] or live
 
 
-def fair_share(store: Store) -> float:
+def fair_share(context: Context) -> float:
     """Return how many proxies a server should configure at most, if all proxies may use any server: a little more than
     its share. A single server has no limit.
     """
-    servers = len(find_live_servers(store, None))
-    proxies = sum(part.count_kinds(PROXY_KINDS) for part in (store.catalog, *store.catalog.others.values()))
+    servers, catalog = len(find_ready_servers(context)), context.fsm.store.catalog
+    proxies = sum(part.count_kinds(PROXY_KINDS) for part in (catalog, *catalog.others.values()))
     return proxies / servers * SHARE_MARGIN + MIN_SHARE if servers > 1 else math.inf
 
 
-def _list_servers(store: Store, watch: Watch, wan: bool) -> _Servers:
-    """Return the live servers, sorted by ID; `wan` selects the addresses for other datacenters."""
-    servers = []
-    for row in find_live_servers(store, watch):
-        assert row.node is not None
-        assert row.service is not None
-        address = (row.node.tagged_addresses or {}).get("wan" if wan else "lan") or row.node.address
-        servers.append(_Server(row.node.id, address, (row.service.meta or {}).get("version", "")))
+def _list_servers(context: Context, watch: Watch, wan: bool) -> _Servers:
+    """Return the ready servers, sorted by ID; `wan` selects the addresses for other datacenters."""
+    catalog, servers = context.fsm.store.catalog, []
+    watch.track(topics.READY_SERVERS)
+    catalog.service_instances("consul", watch)  # Wakes the watch when the node of a server changes.
+    for member in find_ready_servers(context):
+        address, _ = split_address(member.address)
+        if wan and (node := catalog.node(member.name)) is not None:
+            address = (node.tagged_addresses or {}).get("wan") or address
+        servers.append(_Server(member.id, address, member.version))
     return _Servers(sorted(servers))

@@ -1,7 +1,8 @@
 """Translates the records of Consul's snapshot, whose references to other rows may spell an ID in another case.
 
 lictor compares IDs exactly, so it would drop a token's denying policy, or never release a lock. The result is what
-`server.state.consul_commands` makes of the same history. All other records keep their bytes.
+`server.state.consul_commands` makes of the same history. Virtual addresses from before Consul 1.13 get today's form.
+All other records keep their bytes.
 """
 
 import contextlib
@@ -85,6 +86,8 @@ class _Spellings:
             self._correct_registration(record)
         elif kind == CommandType.SESSION:
             self._correct_session(record)
+        elif kind == CommandType.SERVICE_VIRTUAL_IP and "Name" in record["Service"]:
+            self._set(record, "Service", {"Peer": "", "ServiceName": record["Service"]})
         return self._is_changed
 
     def _correct_registration(self, record: Any) -> None:

@@ -208,3 +208,17 @@ async def test_the_catalog_shows_an_agent_without_gossip_until_it_has_gossip() -
         await Reconciler(server, server.raft).reconcile_member(current)
         await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1")
         assert find_stored_agent(server.store, "n1", "dc1") == (None if current is MEMBER else current)
+
+
+@pytest.mark.parametrize("status", [Status.FAILED, Status.LEFT, Status.NONE])
+async def test_a_former_spelling_does_not_affect_the_node_of_a_live_member(status: Status) -> None:
+    server, former = FakeServer(), dataclasses.replace(MEMBER, name="N1", status=status)
+    await Reconciler(server, server.raft).reconcile_member(MEMBER)  # type: ignore[arg-type]
+    await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1", service=NodeService(service="web"))
+    reconciler = Reconciler(server, server.raft)  # type: ignore[arg-type]
+    await reconciler.reconcile_all([former, MEMBER])
+    await reconciler.reconcile_member(former)
+    check = server.store.catalog.check("n1", SERF_HEALTH)
+    assert check is not None and check.status == "passing" and len(server.store.catalog.instances) == 1
+    await reconciler.reconcile_member(dataclasses.replace(MEMBER, status=Status.LEFT))
+    assert not server.store.catalog.has_node("n1")

@@ -19,7 +19,7 @@ def member(node_id, name="two", status=Status.ALIVE):
 
 
 async def remove(server, is_in_pool=True):
-    server.members = [ServerMember(OLD_ID, "two", "10.0.0.2:8300", "left", "1.16.4", 3)] * is_in_pool
+    server.lan = [member(OLD_ID, status=Status.LEFT)] * is_in_pool
     await create_token(server, agent_token("two", "dc1", ""))
     await server.call("Cluster.RecordRemoval", node="two", token=ROOT)
     await server.call("ACL.TokenDelete", token_id=agent_accessor("two"), token=ROOT)
@@ -63,3 +63,14 @@ async def test_a_tombstone_evicts_no_member():
     assert await joins(server, OLD_ID)
     await remove(server)
     assert await joins(server, OLD_ID)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_renamed_server_outlasts_its_former_name_unless_that_was_removed(is_removed):
+    server = await acl_server()
+    assert await joins(server, OLD_ID)
+    server.members = [ServerMember(OLD_ID, "renamed", "10.0.0.2:8300", "alive")]
+    if is_removed:
+        await remove(server)
+    await Reconciler(server, server.raft).reconcile_member(member(OLD_ID, status=Status.LEFT))
+    assert any(item.id == OLD_ID for item in server.raft.servers) != is_removed

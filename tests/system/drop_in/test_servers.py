@@ -53,6 +53,26 @@ def test_the_leader_can_be_removed(lab):
     follower.until(lambda: follower.get("status/leader") not in ("", leader))
 
 
+def test_a_renamed_server_is_healthy_and_outlasts_its_former_name(lictor_only, lab):
+    timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 2}
+    settings = {"gossip_lan": timing, "autopilot": {"server_stabilization_time": "1s"}}
+    server = lab.start_server(**settings)
+    other = launch_server(lab, retry_join=[server.address("serf_lan")], **settings)
+
+    def list_healthy_voters():
+        rows = server.get("operator/autopilot/state")["Servers"].values()
+        return {row["Name"] for row in rows if row["Healthy"] and row["Status"] != "non-voter"}
+
+    server.until(lambda: list_healthy_voters() == {"node1", "node2"})
+    other.restart(node_name="better")
+    server.until(lambda: FAILED in {member["Status"] for member in server.get("agent/members")})
+    server.until(lambda: list_healthy_voters() == {"node1", "better"})
+    server.put("catalog/register", {"Node": "node2", "Address": "127.0.0.1"})  # The leader removes it last.
+    server.put("agent/force-leave/node2")
+    server.until(lambda: not server.get("catalog/node/node2"))
+    assert len(server.get("status/peers")) == 2
+
+
 @pytest.mark.parametrize("is_forced", [False, True])
 def test_a_datacenter_that_has_left_is_not_listed(lab, is_forced):
     timing = {"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1, "gossip_interval": "100ms"}
