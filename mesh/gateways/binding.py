@@ -5,11 +5,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS, UDP, protocol_of
+from mesh.chains import L7_PROTOCOLS, UDP, protocol_of, without_inherited_protocols
 from mesh.entries.api_gateways import has_local_responses, hosts_of, target_ports
 from mesh.entries.gateway_tokens import providers_of
 from mesh.hosts import ANY, common_hosts
 from mesh.lookup import Lookup
+from mesh.peer_targets import has_routing
 from model.go.time import GoTime
 from model.kinds import EntryKind
 from model.namespaces import resolve, spelled
@@ -32,6 +33,7 @@ from model.structs.catalog import ServiceRef, referred_service
 BOUND_KINDS = (EntryKind.API_GATEWAY, EntryKind.BOUND_API_GATEWAY, EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE)
 """The entry kinds that `bind` needs in full; it looks up the others."""
 NO_REFERENCE = ResourceReference()
+_WRONG_PROTOCOL = "InvalidDiscoveryChain"
 BoundRoutes = dict[tuple[ServiceRef, str], dict[ResourceReference, Route]]
 """The distinct routes of each gateway listener, in order, as the gateway refers to them. There may be thousands."""
 
@@ -115,13 +117,25 @@ def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
         return _condition(
             "Accepted", False, "NoUpstreamServicesTargeted", "route must target at least one upstream service"
         )
-    wants_http = isinstance(route, HTTPRouteConfigEntry)
-    is_udp = isinstance(route, TCPRouteConfigEntry) and route.protocol == UDP
-    protocols = (protocol_of(lookup, service.name, port, service.namespace) for service, port in services)
-    if not is_udp and any((protocol in L7_PROTOCOLS) != wants_http for protocol in protocols):
-        text = "route protocol does not match targeted service protocol"
-        return _condition("Accepted", False, "InvalidDiscoveryChain", text)
+    if not all(_fits_protocol(route, service, port, lookup) for service, port in services):
+        return _condition("Accepted", False, _WRONG_PROTOCOL, "route protocol does not match targeted service protocol")
     return _condition("Accepted", True, "Accepted", "route is valid")
+
+
+def _fits_protocol(route: Route, service: ServiceRef, port: str, lookup: Lookup) -> bool:
+    """Return whether a route can lead to a port of a service.
+
+    As in Consul, a TCP route also fits an unrouted service whose defaults have no protocol. A refused route does not
+    gain that exception: earlier releases refused such routes, and an upgrade must open no port.
+    """
+    if isinstance(route, HTTPRouteConfigEntry):
+        return protocol_of(lookup, service.name, port, service.namespace) in L7_PROTOCOLS
+    if route.protocol == UDP:
+        return True
+    is_refused = any(condition.reason == _WRONG_PROTOCOL for condition in route.status.conditions or ())
+    if not is_refused and not has_routing(service, lookup):
+        lookup = without_inherited_protocols(lookup)
+    return protocol_of(lookup, service.name, port, service.namespace) not in L7_PROTOCOLS
 
 
 def _bind_route(

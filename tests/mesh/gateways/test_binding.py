@@ -17,7 +17,8 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
     TCPService,
 )
-from model.structs.config_entries import ServiceConfigEntry
+from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
+from model.structs.routing import ServiceRouterConfigEntry
 
 NOW = GoTime.from_unix(1_000_000)
 LATER = GoTime.from_unix(2_000_000)
@@ -70,6 +71,21 @@ def test_a_route_is_bound_once_and_unbound_when_deleted() -> None:
     del entries.rows["api-gateway", "gw"]
     entries.bind()
     assert not entries.rows
+
+
+def test_defaults_without_a_protocol_fit_only_tcp_routes_that_were_not_refused_and_bypass_no_router() -> None:
+    def list_bound() -> list[str]:
+        entries.bind()
+        return [item.name for listener in entries.bound.listeners or () for item in listener.routes or ()]
+
+    common = ProxyConfigEntry(kind="proxy-defaults", name="global", config={"protocol": "http"})
+    entries = Entries(gateway(DB), common, route("refused", PARENT))
+    assert list_bound() == []
+    entries.rows["service-defaults", "db"] = ServiceConfigEntry(kind="service-defaults", name="db")
+    entries.rows["tcp-route", "new"] = route("new", PARENT)
+    assert list_bound() == ["new"]
+    entries.rows["service-router", "db"] = ServiceRouterConfigEntry(kind="service-router", name="db")
+    assert list_bound() == []
 
 
 def test_a_route_says_why_it_is_not_bound() -> None:

@@ -176,3 +176,13 @@ def test_unusual_forms_of_pem_are_served(server, listen, old, new):
 def test_a_certificate_needs_a_known_curve(server, curve, status):
     fields = self_signed("any", key=ec.generate_private_key(curve()))
     assert server.send("PUT", "config", {"Kind": "inline-certificate", "Name": "curve", **fields}).status == status
+
+
+def test_a_tcp_route_leads_to_a_service_whose_defaults_have_no_protocol(server, mesh, listen):
+    (port,) = free_ports(1)
+    server.write_entry("service-defaults", "inherits", MaxInboundConnections=9)
+    mesh.service("inherits")
+    server.write_entry("api-gateway", "edge", Listeners=[{"Name": "plain", "Port": port, "Protocol": "tcp"}])
+    parent = {"Name": "edge", "SectionName": "plain"}
+    server.write_entry("tcp-route", "plain", Parents=[parent], Services=[{"Name": "inherits"}])
+    until(lambda: ask(port) == (200, "inherits"))
