@@ -125,6 +125,11 @@ class Fsm:
         """A command, and its request as prepared by a thread."""
         self._commands = self._collect_commands()
 
+    @property
+    def is_last_command_from_consul(self) -> bool:
+        """Whether a server of Consul wrote the last command. Its commands about peerings have a type of their own."""
+        return bool(self.last_type_byte & FROM_CONSUL) or self.last_type_byte == CommandType.CONSUL_PEERING
+
     def keep_history(self, history: ChangeHistory) -> None:
         """Record the changes of all later commands."""
         self.history, self.store.journal.replaced = history, []

@@ -5,7 +5,7 @@ from typing import Final
 
 from gossip.consul import is_older_lictor
 from gossip.core import Status
-from model.commands import FROM_CONSUL, CommandType
+from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import FEATURES, FULL_EXPORTS, GATES_OF_PROXIES, NAMESPACES
@@ -41,7 +41,7 @@ async def set_new_defaults(context: Context) -> None:
 
 async def set_consuls_defaults(context: Context) -> None:
     """Enable by default the features that Consul has, if its server has led until now. Raises RaftError."""
-    if context.fsm.last_type_byte & FROM_CONSUL:
+    if context.fsm.is_last_command_from_consul:
         await enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_as_in_consul])
 
 
@@ -97,7 +97,7 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
     """Return the names of the enabled features, which any valid token may read: proxies depend on them."""
     authorizer(context, args)
     store = context.fsm.store
-    implied = GATES_OF_PROXIES if context.fsm.last_type_byte & FROM_CONSUL else ()
+    implied = GATES_OF_PROXIES if context.fsm.is_last_command_from_consul else ()
     names = [name for name in FEATURES if name in implied or is_enabled(store, name)]
     return IndexedFeatureNames(names=names, index=_find_index(store, watch))
 

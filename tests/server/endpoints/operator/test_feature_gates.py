@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 from gossip.core import Member, Status
-from model.commands import FROM_CONSUL
+from model.commands import FROM_CONSUL, CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import (
@@ -133,9 +133,10 @@ async def test_only_a_takeover_from_consul_enables_the_features_that_consul_has(
     }
 
 
-async def test_proxies_work_as_in_consul_while_its_server_leads() -> None:
+@pytest.mark.parametrize("last_type_byte", [FROM_CONSUL, CommandType.CONSUL_PEERING])
+async def test_proxies_work_as_in_consul_while_its_server_leads(last_type_byte: int) -> None:
     server = FakeServer()
-    server.fsm.last_type_byte = FROM_CONSUL
+    server.fsm.last_type_byte = last_type_byte
     assert {STRICT_INTENTIONS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
 
 
