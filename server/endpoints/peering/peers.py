@@ -125,7 +125,7 @@ def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) ->
 def with_stream_status(context: Context, row: Peering, watch: Watch | None) -> Peering:
     """Return a peering with the status of its stream; one that the peer dials has the roots that it has sent."""
     status = context.peer_streams.get(row.id)
-    state = row.state
+    state = row.state or PENDING  # A write in Consul's log may have no state.
     if state == ACTIVE and status is None and context.raft.is_leader:
         state = FAILING
     status = status or context.ended_peer_streams.get(row.id)
@@ -324,6 +324,8 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
     existing = context.fsm.store.peerings.find_by_name(args.peer_name)
     if existing is not None and not existing.peer_id:
         raise RpcError(f'this cluster has generated a token for "{existing.name}"; delete that peering first')
+    if existing is not None and existing.id in context.peer_streams:
+        token = _with_known_addresses(token, existing)
     row = Peering(
         id=existing.id if existing is not None else context.uuid(),
         name=args.peer_name,
@@ -348,6 +350,14 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
     secrets = PeeringSecrets(peering_id=row.id, active=secret)
     row = msgspec.structs.replace(row, state=ESTABLISHING)
     await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))
+
+
+def _with_known_addresses(token: PeeringToken, connected: Peering) -> PeeringToken:
+    """Add the addresses of a connected peer to its new token, whose own may be outdated or unreachable."""
+    if token.manual_server_addresses or token.server_name != connected.peer_server_name:
+        return token
+    addresses = dict.fromkeys((*(token.server_addresses or ()), *(connected.peer_server_addresses or ())))
+    return msgspec.structs.replace(token, server_addresses=list(addresses))
 
 
 async def _exchange_secret(context: Context, token: PeeringToken) -> str:

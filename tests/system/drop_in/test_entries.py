@@ -1,8 +1,12 @@
 """Entries, intentions, discovery chains and peering tokens, through the API and the commands."""
 
+import base64
 import json
 
 import pytest
+
+from tests.support.process import free_ports
+from tests.system.drop_in.lab import establish_peering
 
 INTENTIONS = "connect/intentions"
 
@@ -108,6 +112,16 @@ def test_a_used_token_is_forbidden(server, lab):
     server.until(lambda: server.get("peering/dc2").get("PeerCAPems"))
     response = dialer.send("POST", "peering/establish", body)
     assert response.status == 403 and "a new peering token must be generated" in response.text
+
+
+def test_a_connected_peer_is_reached_with_a_token_whose_addresses_are_outdated(server, lab):
+    dialer = lab.start_server(datacenter="dc3")
+    establish_peering(dialer, server)
+    token = json.loads(base64.b64decode(server.call("POST", "peering/token", {"PeerName": "dc3"})["PeeringToken"]))
+    outdated = json.dumps(token | {"ServerAddresses": [f"127.0.0.1:{free_ports(1)[0]}"]}).encode()
+    dialer.call("POST", "peering/establish", {"PeerName": "dc1", "PeeringToken": base64.b64encode(outdated).decode()})
+    dialer.until(lambda: dialer.get("peering/dc1")["PeerServerAddresses"] == token["ServerAddresses"])
+    dialer.until(lambda: dialer.get("peering/dc1")["State"] == "ACTIVE")
 
 
 def test_writes_of_intentions_ignore_the_case_of_the_destination(server):

@@ -113,6 +113,7 @@ def test_a_peering_outlives_the_move_from_consul(clusters: list[Cluster]) -> Non
     moved, stays = clusters
     (proxy,) = moved.until(lambda: moved.sees("web-sidecar-proxy"))
     virtual = proxy["Service"]["TaggedAddresses"]["consul-virtual"]
+    moved.json("POST", "/v1/peering/token", {"PeerName": "invited"})  # The log ends with a command about peers.
     moved.stop()
     moved.program = Agent.program
     moved.config.write_text(json.dumps({**json.loads(moved.config.read_text()), "use_consul_data": True}))
@@ -120,6 +121,7 @@ def test_a_peering_outlives_the_move_from_consul(clusters: list[Cluster]) -> Non
     moved.until(lambda: moved.json("GET", "/v1/status/leader"))
     (proxy,) = moved.sees("web-sidecar-proxy")
     assert proxy["Service"]["TaggedAddresses"]["consul-virtual"] == virtual, "or servers of both kinds would disagree"
+    assert moved.json("GET", "/v1/peering/invited")["State"] == "PENDING"
     stays.export()
     moved.until(lambda: moved.sees("web") == [])
     moved.json("PUT", "/v1/agent/service/register", {"Name": "new", "Port": 81})
