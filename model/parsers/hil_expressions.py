@@ -1,6 +1,7 @@
 """Evaluates HIL templates with strings, numbers, booleans, their operators, and `condition ? a : b`.
 
 A template is evaluated while it is parsed, so both branches of a condition must be valid, as in HIL.
+The rules for types are HIL's too: Consul crashes when it restores a prepared query that it cannot evaluate.
 """
 
 import math
@@ -17,7 +18,7 @@ Value = str | int | float | bool
 MAX_DEPTH = 32
 _TOKEN = re.compile(r"\s*+([A-Za-z_][\w.-]*+|\d++(?:\.\d++)?|[=!<>]=|&&|\|\||.|$)", re.ASCII | re.DOTALL)
 _SPECIAL = re.compile(r"\$[${]")
-_SPECIAL_IN_QUOTES = re.compile(r'\$[${]|\\["\\n]|"')
+_SPECIAL_IN_QUOTES = re.compile(r'\$[${]|\\.|"', re.DOTALL)
 _ESCAPES = {"$$": "$", '\\"': '"', "\\\\": "\\", "\\n": "\n"}
 _INTEGER = re.compile(r"[+-]?\d{1,19}", re.ASCII)
 _NUMBER = re.compile(r"[+-]?\d{1,300}+(\.\d++)?", re.ASCII)
@@ -68,8 +69,10 @@ class Evaluator:
             if found[0] == "${":
                 result += _to_string(self._expression())
                 self._expect("}")
-            else:
+            elif found[0] in _ESCAPES:
                 result += _ESCAPES[found[0]]
+            else:
+                raise self._error(f"invalid escape sequence {found[0]!r}")
 
     def _expression(self) -> Value:
         self._depth += 1
@@ -80,6 +83,10 @@ class Evaluator:
             if_true = self._expression()
             self._expect(":")
             if_false = self._expression()
+            if isinstance(if_true, str):
+                if_true = self._convert(if_true, type(if_false))
+            else:
+                if_false = self._convert(if_false, type(if_true))
             value = if_true if self._to_boolean(value) else if_false
         self._depth -= 1
         return value
@@ -126,16 +133,13 @@ class Evaluator:
         if symbol in ("&&", "||"):
             operands = self._to_boolean(left), self._to_boolean(right)
             return all(operands) if symbol == "&&" else any(operands)
-        if symbol in ("==", "!="):  # The right operand is converted to the type of the left one.
-            if isinstance(left, bool):
-                right = self._to_boolean(right)
-            elif isinstance(left, float):
-                right = self._to_float(right)
-            else:
-                right = self._to_integer(right) if isinstance(left, int) else _to_string(right)
-            return (left == right) == (symbol == "==")
+        if symbol in ("==", "!="):
+            return (left == self._convert(right, type(left))) == (symbol == "==")
+        has_float = isinstance(left, float) or isinstance(right, float)
+        if has_float and symbol not in _ON_FLOATS:
+            raise self._error(f"{symbol!r} needs integers")
         try:
-            if symbol in _ON_FLOATS and (isinstance(left, float) or isinstance(right, float)):
+            if has_float:
                 value: Value = _ON_FLOATS[symbol](self._to_float(left), self._to_float(right))
                 return value
             result = _ON_INTEGERS[symbol](self._to_integer(left), self._to_integer(right))
@@ -144,6 +148,13 @@ class Evaluator:
         if isinstance(result, bool):
             return result
         return (result + _INTEGER_LIMIT) % (2 * _INTEGER_LIMIT) - _INTEGER_LIMIT  # Go's integers wrap around.
+
+    def _convert(self, value: Value, kind: type[Value]) -> Value:
+        if kind is bool:
+            return self._to_boolean(value)
+        if kind is float:
+            return self._to_float(value)
+        return self._to_integer(value) if kind is int else _to_string(value)
 
     def _to_integer(self, value: Value) -> int:
         if isinstance(value, str) and _INTEGER.fullmatch(value):
@@ -159,7 +170,7 @@ class Evaluator:
 
     def _to_boolean(self, value: Value) -> bool:
         result = parse_boolean(_to_string(value))
-        if result is None:
+        if result is None or not isinstance(value, bool | str):
             raise self._error(f"{_to_string(value)[:80]!r} is not a boolean")
         return result
 

@@ -70,6 +70,8 @@ def check_expressions(query: PreparedQuery) -> bool:
     def inspect(text: str, field: str) -> str:
         nonlocal length, has_expressions
         length += len(text) if "${" in text else 0
+        if "$$${" in text:  # The log's validation takes this for plain text, but an expression follows the `$$`.
+            has_expressions = True
         try:
             if any(isinstance(part, hil.Expression) and part.name in _BOOLEANS for part in hil.parse_template(text)):
                 has_expressions = True

@@ -202,6 +202,8 @@ def template(name, service):
         ('${match(1) == "" ? "web" : match(1)}', {"": "web", "db": "db"}),
         ('${name.suffix != "db" && !false ? "${name.suffix}-x" : "y"}', {"api": "api-x", "db": "y"}),
         ("${match(3 - 2 * 1)}${-7 / 2}${7 % 4}${1 < 2}", {"db": "db-33true"}),
+        ('${false ? 1 : 2.5}${true ? "true" : false}', {"db": "2true"}),
+        ("$$${name.suffix}", {"db": "$db"}),
         ("$${name.full}$$", {"db": "${name.full}$"}),
     ],
 )
@@ -210,7 +212,20 @@ def test_a_template_evaluates_expressions(server, node, text, expected):
     assert {name: server.get(f"query/{node}_{name}/execute")["Service"] for name in expected} == expected
 
 
-@pytest.mark.parametrize("text", ["${name.suffix + 1}", '${true ? "a" : unknown}', "${1 +}", '${"a}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "${name.suffix + 1}",
+        '${true ? "a" : unknown}',
+        "${1 +}",
+        '${"a}',
+        '${name.suffix == "" ? "a" : 1}',
+        "${1 ? 1 : 2}",
+        "${1.5 % 2}",
+        "$$${unknown}",
+        r'${"a\.b"}',
+    ],
+)
 def test_a_template_with_an_invalid_expression_is_refused(server, node, text):
     assert server.send("POST", "query", template(node, text)).status == 500
 
