@@ -54,3 +54,11 @@ def metadata_problem(meta: Mapping[str, str] | None, allowed_key: str = "") -> s
 def service_metadata_problem(kind: str, meta: Mapping[str, str] | None) -> str:
     """Like `metadata_problem`, for a service of a kind: mesh gateways may declare that they expose servers."""
     return metadata_problem(meta, EXPOSES_SERVERS if kind == ServiceKind.MESH_GATEWAY else "")
+
+
+def consul_metadata_problem(kind: str, meta: Mapping[str, str] | None) -> str:
+    """Like `service_metadata_problem`, by the rules of Consul, which counts the bytes of a value."""
+    for key, value in (meta or {}).items():
+        if len(value.encode("utf-8", "replace")) > _MAX_VALUE:
+            return f"the value of '{key}' has more than {_MAX_VALUE} bytes"
+    return service_metadata_problem(kind, meta)

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from mesh.services.metadata import service_metadata_problem
+from mesh.services.metadata import consul_metadata_problem
 from model.errors import RpcError
 from model.names import find_spelling
 from model.structs.catalog import HealthCheck, Node, NodeService
@@ -120,7 +120,7 @@ def _put_node(catalog: Catalog, index: int, node: Node) -> None:
 
 def _prepare_service(service: NodeService) -> NodeService:
     """Return a service without invalid weights. Raises RpcError for invalid metadata."""
-    if problem := service_metadata_problem(service.kind, service.meta):
+    if problem := consul_metadata_problem(service.kind, service.meta):
         raise RpcError(problem)
     weights = service.weights
     if weights is not None and 1 <= weights.passing <= _MAX_WEIGHT and 0 <= weights.warning <= _MAX_WEIGHT:

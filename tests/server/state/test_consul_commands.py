@@ -128,6 +128,8 @@ def test_checks_and_locks_outlive_a_change_of_spelling(follower):
 def test_services_are_validated(follower):
     with pytest.raises(RpcError, match="reserved"):
         follower.register("n1", service("db", meta={"consul-x": "1"}))
+    with pytest.raises(RpcError, match="512 bytes"):
+        follower.register("n1", service("db", meta={"note": "é" * 257}))
     follower.register("n1", service("web", weights=Weights(passing=0, warning=0)))
     assert [row.service.weights for row in follower.store.catalog.instances] == [Weights(passing=1, warning=1)]
 

@@ -1,11 +1,13 @@
 """Lists what would stop working if Consul 1.16 restored a snapshot. Pure."""
 
+import re
 from collections.abc import Iterator
 from typing import Any, BinaryIO
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
 from agent.diagnostics.findings import shorten
 from mesh.documents.rows import DOCUMENTS
+from mesh.services.metadata import consul_metadata_problem
 from mesh.services.native import is_grpc_program
 from model.codec.wire import Wire, from_wire
 from model.commands import CommandType
@@ -17,6 +19,7 @@ from model.compat.consul_support import (
     find_policy_losses,
     find_unsupported,
 )
+from model.errors import RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.json import decode_json
 from model.kinds import EntryKind
@@ -32,6 +35,7 @@ from server.spiffe.rows import JWT_KEYS
 from server.state import stash
 from server.state.config_entries import entry_name
 from server.state.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
+from server.state.query_templates import render
 from server.state.small_tables import RETENTION
 from server.state.store import Store
 
@@ -56,6 +60,9 @@ _NAMESPACES_ADVICE = (
     " with -snapshot."
 )
 _GOSSIP_ADVICE = "Move these nodes to the default gossip pool, where all must reach each other (docs/networks.md)."
+_INVALID_ADVICE = "Do not restore this file in Consul. Correct the value, and save a new snapshot."
+_NEWER_SYNTAX = re.compile(r"(?P<newer>\\C|\(\?<\w+>|\(\?P<\w*[^\x00-\x7f])|\\.")
+"""What RE2 accepts and Go 1.20, which Consul 1.16 is built with, does not. Other escapes are skipped."""
 _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
 
 
@@ -98,6 +105,8 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
             cls, name = _ROW_TYPES[kind]
             row = from_wire(cls, value)
             yield from _check_row(name.format(row).rstrip(), row)
+            if isinstance(row, PreparedQuery) and row.template.type:
+                yield from _check_template(name.format(row).rstrip(), row)
     for key, names in spellings.items():
         if len(names) > 1:
             yield _describe_collision(key[0], names, key in restricting)
@@ -137,6 +146,15 @@ def _check_row(subject: str, row: Wire) -> Iterator[Finding]:
     return _describe_settings(subject, find_unsupported(row))
 
 
+def _check_template(subject: str, query: PreparedQuery) -> Iterator[Finding]:
+    if newer := [found["newer"] for found in _NEWER_SYNTAX.finditer(query.template.regexp) if found["newer"]]:
+        yield Finding(MUST, subject, f"its Regexp crashes Consul: {newer[0]} is not supported", _INVALID_ADVICE)
+    try:
+        render(query, query.name, "")
+    except RpcError as error:
+        yield Finding(MUST, subject, f"crashes Consul: {error}", _INVALID_ADVICE)
+
+
 def _describe_settings(subject: str, settings: list[UnsupportedSetting]) -> Iterator[Finding]:
     for loss, (level, advice) in _LOSSES.items():
         matching = [setting for setting in settings if setting.loss is loss]
@@ -155,8 +173,11 @@ def _check_entry(entry: Any) -> Iterator[Finding]:
 
 
 def _check_registration(registration: RegisterRequest) -> Iterator[Finding]:
-    if registration.service is not None:
-        yield from _check_row(f"service {registration.service.id} on {registration.node}", registration.service)
+    if (service := registration.service) is not None:
+        subject = f"service {service.id} on {registration.node}"
+        yield from _check_row(subject, service)
+        if problem := consul_metadata_problem(service.kind, service.meta):
+            yield Finding(MUST, subject, f"its Meta crashes Consul: {problem}", _INVALID_ADVICE)
     if registration.check is not None:
         yield from _check_row(f"check {registration.check.check_id} on {registration.node}", registration.check)
 

@@ -15,7 +15,7 @@ from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import ACLRole, ACLRoleBatchSetRequest, ACLTemplatedPolicy, ACLToken, ACLTokenBatchSetRequest
 from model.structs.catalog import NodeService, ServicePort
 from model.structs.config_rpc import ConfigEntryRequest
-from model.structs.queries import PreparedQuery, ServiceQuery
+from model.structs.queries import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from server.snapshot_archive import ArchiveMeta, write_archive
 from tests.server.state.helpers import Machine
 
@@ -154,3 +154,28 @@ def test_a_query_for_a_sameness_group_prevents_the_return(check: Any) -> None:
     machine.store.queries.rows.put(PreparedQuery(id="1", name="near", service=ServiceQuery(sameness_group="eu")))
     finding = "must-change", "prepared query 1 near", 'Consul does not support Service.SamenessGroup "eu"'
     assert check(machine.fsm.export_archive()) == (2, {finding})
+
+
+def test_metadata_with_too_many_bytes_prevents_the_return(check: Any) -> None:
+    machine = Machine()
+    for length in (256, 257):
+        machine.register("n1", NodeService(id=f"web{length}", service="web", meta={"note": "é" * length}))
+    text = "its Meta crashes Consul: the value of 'note' has more than 512 bytes"
+    assert check(machine.fsm.export_archive()) == (2, {("must-change", "service web257 on n1", text)})
+
+
+@pytest.mark.parametrize(
+    ("pattern", "code"),
+    [("(?<name>.*)", 2), ("(?P<né>.*)", 2), (r"a\C", 2), ("(?P<name>é)", 0), (r"a\\C", 0), (r"\(?<a>", 0)],
+)
+def test_a_template_that_consul_cannot_compile_prevents_the_return(check: Any, pattern: str, code: int) -> None:
+    machine, template = Machine(), QueryTemplateOptions(type="name_prefix_match", regexp=pattern)
+    machine.store.queries.rows.put(PreparedQuery(id="1", name="geo", template=template))
+    assert check(machine.fsm.export_archive())[0] == code
+
+
+def test_a_template_that_cannot_be_rendered_prevents_the_return(check: Any) -> None:
+    machine, template = Machine(), QueryTemplateOptions(type="name_prefix_match")
+    machine.store.queries.rows.put(PreparedQuery(id="1", template=template, service=ServiceQuery(service="$$${other}")))
+    code, [(_, subject, text)] = check(machine.fsm.export_archive())
+    assert (code, subject) == (2, "prepared query 1") and text.startswith("crashes Consul")
