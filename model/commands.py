@@ -16,6 +16,9 @@ FROM_CONSUL = IGNORE_IF_UNKNOWN
 
 The bit is free there: every release knows these types, and ignores it for them or reads it in this way.
 """
+LED_BY_CONSUL = "LedByConsul"
+"""Set in the header of a server's own snapshot if Consul wrote the last command that it stands for."""
+
 MAX_RECORD = 512 << 20
 """Maximum size of one snapshot record, in bytes."""
 

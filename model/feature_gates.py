@@ -15,7 +15,7 @@ class Feature(NamedTuple):
     is_default_when_new: bool = False
     """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""
     is_as_in_consul: bool = False
-    """Whether Consul works that way, so that taking over from its servers enables it."""
+    """Whether Consul works that way, so that taking over from its servers, or restoring its snapshot, enables it."""
 
 
 FULL_EXPORTS: Final = "peering-full-exports"
@@ -90,5 +90,6 @@ FEATURES: Final = {
         is_as_in_consul=True,
     ),
 }
+GATES_AS_IN_CONSUL: Final = tuple(name for name, feature in FEATURES.items() if feature.is_as_in_consul)
 GATES_OF_PROXIES: Final = (STRICT_INTENTIONS, NARROW_EXTENSIONS)
 """The gates that only proxies obey, and that count as enabled as long as a server of Consul leads."""

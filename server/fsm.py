@@ -23,6 +23,7 @@ from model.codec.wire import WireError, from_wire, pack_builtins, raw_bytes, unp
 from model.commands import (
     FROM_CONSUL,
     IGNORE_IF_UNKNOWN,
+    LED_BY_CONSUL,
     MAX_RECORD,
     SNAPSHOT_ORDER,
     Command,
@@ -117,18 +118,13 @@ class Fsm:
         """When a snapshot replaced the store, by its clock."""
         self.entries_since = 0
         """The log index of the last command about configuration entries, whether it succeeded or not."""
-        self.last_type_byte = 0
-        """That of the last command that this process has applied, other than for coordinates."""
+        self.is_led_by_consul = False
+        """Whether a server of Consul wrote the last command that succeeded, other than for coordinates."""
         self.failed_commands = FailedCommands()
         self.history: ChangeHistory | None = None
         self._prepared_command: tuple[bytes, Any] | None = None
         """A command, and its request as prepared by a thread."""
         self._commands = self._collect_commands()
-
-    @property
-    def is_last_command_from_consul(self) -> bool:
-        """Whether a server of Consul wrote the last command. Its commands about peerings have a type of their own."""
-        return bool(self.last_type_byte & FROM_CONSUL) or self.last_type_byte == CommandType.CONSUL_PEERING
 
     def keep_history(self, history: ChangeHistory) -> None:
         """Record the changes of all later commands."""
@@ -197,13 +193,15 @@ class Fsm:
         kind, index = command[0], log_index + self.index_offset
         entry = self._commands.get(kind)
         if entry is not None:
-            self.last_type_byte = kind
             request = (self._prepared_command and self._pop_prepared(command)) or _decode_request(entry, command)
             if kind & ~IGNORE_IF_UNKNOWN in _ENTRY_COMMANDS:
                 self._require_current_entries(log_index, request.judged_at)
             if self.store.namespaces.has_quotas:
-                return quotas.apply_within_quotas(self.store, entry, index, request)
-            return entry.apply(index, request)
+                result = quotas.apply_within_quotas(self.store, entry, index, request)
+            else:
+                result = entry.apply(index, request)
+            self.is_led_by_consul = bool(kind & FROM_CONSUL) or kind == CommandType.CONSUL_PEERING
+            return result
         if kind & ~IGNORE_IF_UNKNOWN == CommandType.COORDINATES:
             rows = unpack_builtins(memoryview(command)[1:])
             if not isinstance(rows, list):
@@ -231,6 +229,7 @@ class Fsm:
         header = {
             "EntriesSince": self.entries_since,
             "IndexOffset": self.index_offset,
+            LED_BY_CONSUL: self.is_led_by_consul,
             "LockDelays": delays.pop("", None),
             "NamespaceLockDelays": delays,
         }
@@ -256,6 +255,7 @@ class Fsm:
         """Replace the state by the result of `decode`."""
         store, header = decoded
         self.index_offset, self.entries_since = header.get("IndexOffset", 0), header.get("EntriesSince", 0)
+        self.is_led_by_consul = header.get(LED_BY_CONSUL, False)
         store.kv.resume_all_lock_delays({"": header.get("LockDelays", {}), **header.get("NamespaceLockDelays", {})})
         self._install_store(store)
 

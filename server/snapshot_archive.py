@@ -37,6 +37,8 @@ MAX_EXPANSION = 1024
 """The maximum ratio of the state's size to the archive's, beyond the first `FREE_EXPANSION` bytes."""
 FREE_EXPANSION = 64 << 20
 _BLOCK = 512
+_MAGIC = slice(257, 265)
+"""The bytes of a header that name its format."""
 _CHUNK = 1 << 20
 _SPOOL_MEMORY = 8 << 20
 
@@ -65,6 +67,8 @@ class ArchiveMeta:
     servers: Sequence[ArchiveServer] = ()
     configuration_index: int = 0
     has_namespaces: bool = False
+    is_from_consul: bool = False
+    """Whether the archive has POSIX headers, as Consul's do. Every release of lictor writes GNU headers."""
 
 
 def write_archive(
@@ -142,6 +146,10 @@ class _HashingWriter:
         return self._hash.hexdigest()
 
 
+class _Header(tarfile.TarInfo):
+    is_posix = False
+
+
 def read_archive(source: BinaryIO, max_state: int = MAX_STATE) -> tuple[ArchiveMeta, IO[bytes]]:
     """Check a whole archive and return its meta and its state, spooled and rewound; the caller closes it.
 
@@ -168,6 +176,7 @@ def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) ->
     meta_json, sums, state = b"", b"", None
     computed: dict[str, str] = {}
     seen: set[str] = set()
+    is_from_consul = False
     while (member := _next_header(stream)) is not None:
         is_file = member.type in (tarfile.REGTYPE, tarfile.AREGTYPE)
         if member.name not in (META, NAMESPACES, STATE, SUMS) or not is_file or member.name in seen:
@@ -185,13 +194,13 @@ def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) ->
             content = stream.read_exactly(member.size)
             computed[member.name] = hashlib.sha256(content).hexdigest()
             if member.name == META:
-                meta_json = content
+                meta_json, is_from_consul = content, member.is_posix
             elif member.name == SUMS:
                 sums = content
         stream.read_exactly(-member.size % _BLOCK)
     if meta_json == b"":
         raise ArchiveError("failed to read snapshot file: failed to decode snapshot metadata: EOF")
-    meta = replace(_parse_meta(meta_json), has_namespaces=NAMESPACES in seen)
+    meta = replace(_parse_meta(meta_json), has_namespaces=NAMESPACES in seen, is_from_consul=is_from_consul)
     _check_sums(sums, computed)
     remaining = stream.drain()
     if remaining:
@@ -206,7 +215,7 @@ def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) ->
     return meta
 
 
-def _next_header(stream: "_BoundedGunzip") -> tarfile.TarInfo | None:
+def _next_header(stream: "_BoundedGunzip") -> _Header | None:
     """Return the header of the next regular member, after any extended ones; None at the end."""
     while True:
         block = stream.read_up_to(_BLOCK)
@@ -219,10 +228,11 @@ def _next_header(stream: "_BoundedGunzip") -> tarfile.TarInfo | None:
                 raise ArchiveError("failed to read snapshot file: failed reading snapshot: archive/tar: invalid header")
             return None
         try:
-            member = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
+            member = _Header.frombuf(block, "utf-8", "surrogateescape")
         except tarfile.HeaderError:
             text = "failed to read snapshot file: failed reading snapshot: archive/tar: invalid tar header"
             raise ArchiveError(text) from None
+        member.is_posix = block[_MAGIC] == tarfile.POSIX_MAGIC
         if member.size < 0:
             raise ArchiveError("failed to read snapshot file: a file has a negative size")
         if member.type not in (tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.GNUTYPE_LONGNAME):

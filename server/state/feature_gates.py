@@ -5,10 +5,12 @@ the gate of namespaces is not in that row: it shows whether they are enabled, wh
 """
 
 import json
+from collections.abc import Iterable
 from typing import Final
 
 from model.feature_gates import FEATURES, NAMESPACES
 from model.store.watches import Watch
+from model.structs.operator import SystemMetadataEntry
 from server.state.store import Store
 
 POLICY: Final = "lictor-feature-gates"
@@ -34,6 +36,12 @@ def find_reason(store: Store, name: str, watch: Watch | None = None) -> str:
 def is_default(store: Store, name: str, watch: Watch | None = None) -> bool:
     """Return whether a feature is enabled here unless an operator has set it."""
     return FEATURES[name].is_default or name in (store.metadata.value(NEW_DEFAULTS, watch) or "").split()
+
+
+def compose_defaults(store: Store, names: Iterable[str]) -> SystemMetadataEntry:
+    """Return the row that enables further features by default in this datacenter."""
+    earlier = (store.metadata.value(NEW_DEFAULTS) or "").split()
+    return SystemMetadataEntry(key=NEW_DEFAULTS, value=" ".join(dict.fromkeys((*earlier, *names))))
 
 
 def gates_index(store: Store) -> int:

@@ -1,6 +1,7 @@
 """The snapshot archive: what lictor or a real Consul writes is read; anything else is rejected with a reason."""
 
 import base64
+import dataclasses
 import gzip
 import hashlib
 import io
@@ -73,7 +74,8 @@ def test_a_recorded_archive_goes_through_restore_and_save(name: str) -> None:
     target.seek(0)
     checked, state = read_archive(target)
     state.close()
-    assert checked == again
+    assert meta.is_from_consul
+    assert checked == dataclasses.replace(again, is_from_consul=False)
 
 
 @pytest.mark.parametrize("tar_format", [tarfile.USTAR_FORMAT, tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])

@@ -1,6 +1,7 @@
 """Operator: feature gates, the per-datacenter switches for individual features."""
 
 import json
+from collections.abc import Iterable
 from typing import Final
 
 from gossip.consul import is_older_lictor
@@ -8,7 +9,7 @@ from gossip.core import Status
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.feature_gates import FEATURES, FULL_EXPORTS, GATES_OF_PROXIES, NAMESPACES
+from model.feature_gates import FEATURES, FULL_EXPORTS, GATES_AS_IN_CONSUL, GATES_OF_PROXIES, NAMESPACES
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
@@ -27,7 +28,7 @@ from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
-from server.state.feature_gates import NEW_DEFAULTS, POLICY, find_reason, is_default, is_enabled, load_policy
+from server.state.feature_gates import POLICY, compose_defaults, find_reason, is_default, is_enabled, load_policy
 from server.state.store import Store
 
 MIN_VERSION: Final = "1.16.4"
@@ -41,14 +42,13 @@ async def set_new_defaults(context: Context) -> None:
 
 async def set_consuls_defaults(context: Context) -> None:
     """Enable by default the features that Consul has, if its server has led until now. Raises RaftError."""
-    if context.fsm.is_last_command_from_consul:
-        await enable_by_default(context, [name for name, feature in FEATURES.items() if feature.is_as_in_consul])
+    if context.fsm.is_led_by_consul:
+        await enable_by_default(context, GATES_AS_IN_CONSUL)
 
 
-async def enable_by_default(context: Context, names: list[str]) -> None:
+async def enable_by_default(context: Context, names: Iterable[str]) -> None:
     """Enable features in this datacenter, unless an operator has disabled them. Raises RaftError."""
-    earlier = (context.fsm.store.metadata.value(NEW_DEFAULTS) or "").split()
-    entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=" ".join(dict.fromkeys((*earlier, *names))))
+    entry = compose_defaults(context.fsm.store, names)
     await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
 
 
@@ -97,7 +97,7 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
     """Return the names of the enabled features, which any valid token may read: proxies depend on them."""
     authorizer(context, args)
     store = context.fsm.store
-    implied = GATES_OF_PROXIES if context.fsm.is_last_command_from_consul else ()
+    implied = GATES_OF_PROXIES if context.fsm.is_led_by_consul else ()
     names = [name for name in FEATURES if name in implied or is_enabled(store, name)]
     return IndexedFeatureNames(names=names, index=_find_index(store, watch))
 

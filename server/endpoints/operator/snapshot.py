@@ -17,6 +17,7 @@ from model.codec.wire import pack
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
+from model.feature_gates import GATES_AS_IN_CONSUL
 from model.go.errors import go_text
 from model.go.json import encode_json
 from model.invitations import SECRETS_KEY
@@ -36,6 +37,7 @@ from server.raft.errors import RaftError
 from server.raft.hashicorp.snapshot_records import translate_records
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
 from server.state import stash
+from server.state.feature_gates import compose_defaults
 from server.state.store import Store
 
 log = logging.getLogger("lictor.snapshot")
@@ -154,7 +156,9 @@ def _read_archive(
             "restore it in Consul 1.16, restart the servers, and save a new one"
         )
     recoveries = list(stash.unstash(store)) if can_unstash else []
-    if not adapt(store, meta) and not recoveries:
+    if meta.is_from_consul:  # Its entries and exports keep the meaning that they had there.
+        store.metadata.rows.put(compose_defaults(store, GATES_AS_IN_CONSUL))
+    if not adapt(store, meta) and not recoveries and not meta.is_from_consul:
         return meta.index, records, store.namespaces.enabled
     for key, recovery in recoveries:
         if recovery.lost_fields:

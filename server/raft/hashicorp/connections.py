@@ -129,7 +129,7 @@ class Connections:
                 self.adapter.reply_to(reply, h.snapshot_reply(core.term, request.term >= core.term))
                 return
             try:
-                await self._store_snapshot(meta, partial(translate_records, file))
+                await self._store_snapshot(meta, partial(translate_records, file, is_led_by_consul=True))
             except OSError as error:
                 log.warning("cannot store a snapshot: index=%d error=%s", meta.index, go_text(error))
                 self.adapter.reply_to(reply, {}, f"the snapshot cannot be written: {go_text(error)}")

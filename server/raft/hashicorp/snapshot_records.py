@@ -14,7 +14,7 @@ from typing import IO, Any, NamedTuple
 import msgpack
 
 from model.codec.wire import pack_builtins
-from model.commands import MAX_RECORD, CommandType
+from model.commands import LED_BY_CONSUL, MAX_RECORD, CommandType
 from model.names import NodeName, find_spelling
 
 _BLOCK = 1 << 20
@@ -31,12 +31,15 @@ class _Patch(NamedTuple):
     record: bytes
 
 
-def translate_records(source: IO[bytes], target: IO[bytes]) -> None:
-    """Copy a snapshot's state from the start of `source`. What cannot be read is left to the state machine."""
+def translate_records(source: IO[bytes], target: IO[bytes], is_led_by_consul: bool = False) -> None:
+    """Copy a snapshot's state from the start of `source`. What cannot be read is left to the state machine.
+
+    `is_led_by_consul` notes in the header that the snapshot stands for a part of Consul's log.
+    """
     spellings = _Spellings()
-    patches = list(_find_patches(source, spellings))
+    patches = list(_find_patches(source, spellings, is_led_by_consul))
     if spellings.acl_ids:  # Tokens precede the rows that they link to.
-        patches = list(_find_patches(source, spellings))
+        patches = list(_find_patches(source, spellings, is_led_by_consul))
     source.seek(0)
     for patch in patches:
         while block := source.read(min(_BLOCK, patch.start - source.tell())):
@@ -46,13 +49,15 @@ def translate_records(source: IO[bytes], target: IO[bytes]) -> None:
     shutil.copyfileobj(source, target)
 
 
-def _find_patches(source: IO[bytes], spellings: "_Spellings") -> Iterator[_Patch]:
+def _find_patches(source: IO[bytes], spellings: "_Spellings", is_led_by_consul: bool) -> Iterator[_Patch]:
     source.seek(0)
     unpacker = msgpack.Unpacker(
         source, unicode_errors="surrogateescape", strict_map_key=False, max_buffer_size=MAX_RECORD
     )
     with contextlib.suppress(msgpack.exceptions.UnpackException, ValueError, TypeError, KeyError, AttributeError):
-        unpacker.skip()  # The header.
+        header = unpacker.unpack()
+        if is_led_by_consul:
+            yield _Patch(0, unpacker.tell(), pack_builtins({**header, LED_BY_CONSUL: True}))
         for kind in unpacker:
             start = unpacker.tell()
             record = unpacker.unpack()

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import shutil
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -264,7 +265,8 @@ def _write_state(
             members = _mark_consul(snapshot.configuration, consul_leads)
             meta = SnapshotMeta(snapshot.last, snapshot.term, members, snapshot.configuration_index)
             with snapshot.path.open("rb") as records:
-                DiskSnapshots(directory / "snapshots").create(meta, lambda target: translate_records(records, target))
+                translate = partial(translate_records, records, is_led_by_consul=True)
+                DiskSnapshots(directory / "snapshots").create(meta, translate)
             storage.reset(msgspec.structs.replace(state, commit=snapshot.last), snapshot.last, snapshot.term)
         else:
             storage.save(state, [])

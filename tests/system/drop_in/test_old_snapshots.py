@@ -1,6 +1,7 @@
-"""Snapshots of versions of Consul that lictor does not replace."""
+"""Snapshots of Consul, including versions that lictor does not replace."""
 
 import io
+from pathlib import Path
 
 import dnslib
 import msgpack
@@ -31,3 +32,18 @@ def test_a_restore_keeps_virtual_addresses_from_before_consul_1_13(lab):
     server.put("snapshot", make_archive(CommandType.SERVICE_VIRTUAL_IP, record))
     response = dnslib.DNSRecord.question("web.virtual.consul").send("127.0.0.1", server.ports["dns"], timeout=60)
     assert [str(row.rdata) for row in dnslib.DNSRecord.parse(response).rr] == ["240.0.0.7"]
+
+
+@pytest.mark.usefixtures("lictor_only")
+def test_only_a_snapshot_that_consul_saved_enables_the_gates_that_are_as_in_consul(lab):
+    server = lab.start_server()
+
+    def is_strict():
+        return server.get("operator/feature/strict-intentions")["EffectiveEnabled"]
+
+    server.put("snapshot", make_archive(CommandType.AUTOPILOT, {"MaxTrailingLogs": 250}))
+    assert not is_strict()
+    server.put("snapshot", (Path(__file__).parents[2] / "vectors" / "plain.snap").read_bytes())
+    assert is_strict()
+    server.restart()
+    assert is_strict()

@@ -252,6 +252,7 @@ def test_lictor_gets_the_state_of_consul(source, seed, tmp_path):
         if source == "archive":
             assert server.cli("snapshot", "restore", archive).returncode == 0
         actual = read_rows(server)
+        server.until(lambda: server.get("operator/feature/strict-intentions")["EffectiveEnabled"])
     missing, surplus = Counter(expected) - Counter(actual), Counter(actual) - Counter(expected)
     report = [f"{line} (Consul)" for line in missing] + [f"{line} (lictor)" for line in surplus]
     assert not report, "\n".join(sorted(report))

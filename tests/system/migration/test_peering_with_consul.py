@@ -122,6 +122,7 @@ def test_a_peering_outlives_the_move_from_consul(clusters: list[Cluster]) -> Non
     (proxy,) = moved.sees("web-sidecar-proxy")
     assert proxy["Service"]["TaggedAddresses"]["consul-virtual"] == virtual, "or servers of both kinds would disagree"
     assert moved.json("GET", "/v1/peering/invited")["State"] == "PENDING"
+    moved.until(lambda: moved.json("GET", "/v1/operator/feature/strict-intentions")["EffectiveEnabled"])
     stays.export()
     moved.until(lambda: moved.sees("web") == [])
     moved.json("PUT", "/v1/agent/service/register", {"Name": "new", "Port": 81})

@@ -2,6 +2,7 @@
 
 import contextlib
 
+import msgpack
 import pytest
 
 from gossip.core import Member, Status
@@ -124,19 +125,19 @@ async def test_only_a_takeover_from_consul_enables_the_features_that_consul_has(
     before = await list_enabled()
     await set_consuls_defaults(server)
     assert await list_enabled() == before
-    server.fsm.last_type_byte = FROM_CONSUL
+    server.fsm.is_led_by_consul = True
     await set_consuls_defaults(server)
-    assert not server.fsm.last_type_byte & FROM_CONSUL
+    assert not server.fsm.is_led_by_consul
     assert await list_enabled() - before == {
         *(STRICT_INTENTIONS, NARROW_EXTENSIONS, INHERIT_EXPOSED_PATHS),
         *(FULL_EXPORTS, IMPORTS_FOR_WRITERS),
     }
 
 
-@pytest.mark.parametrize("last_type_byte", [FROM_CONSUL, CommandType.CONSUL_PEERING])
-async def test_proxies_work_as_in_consul_while_its_server_leads(last_type_byte: int) -> None:
+async def test_proxies_work_as_in_consul_while_its_server_leads() -> None:
     server = FakeServer()
-    server.fsm.last_type_byte = last_type_byte
+    request = {"Op": "set", "DirEnt": {"Key": "k"}}
+    server.fsm.apply(99, 1, bytes((FROM_CONSUL | CommandType.KVS,)) + msgpack.packb(request))
     assert {STRICT_INTENTIONS, NARROW_EXTENSIONS} <= set((await server.call("Operator.EnabledFeatures")).names)
 
 

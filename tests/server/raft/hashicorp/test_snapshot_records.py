@@ -60,3 +60,15 @@ def test_exact_references_keep_their_bytes():
 )
 def test_unreadable_records_are_left_to_the_state_machine(record):
     assert translate(pack_snapshot() + record) == pack_snapshot() + record
+
+
+@pytest.mark.parametrize("is_led_by_consul", [True, False])
+def test_a_server_remembers_through_its_snapshots_that_consul_led(is_led_by_consul):
+    imported, saved = io.BytesIO(), io.BytesIO()
+    translate_records(io.BytesIO(pack_snapshot((CommandType.KVS, {"Key": "k"}))), imported, is_led_by_consul)
+    first, restarted = Fsm(), Fsm()
+    first.restore(io.BytesIO(imported.getvalue()))
+    first.snapshot()(saved)
+    restarted.restore(io.BytesIO(saved.getvalue()))
+    assert restarted.is_led_by_consul == is_led_by_consul
+    assert restarted.store.kv.get("k")[0] is not None
