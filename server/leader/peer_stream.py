@@ -356,7 +356,7 @@ class PeerStream:
         return services
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
-        sent = {name + PROXY_SUFFIX: _digest(encode(Instances(nodes=[])))}
+        sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()

@@ -248,3 +248,21 @@ def test_mesh_write_lists_the_exports_that_the_entry_names(lab):
         token = server.create_token(rules)
         assert server.get("config/exported-services/default", token)["Services"][0]["Name"] == "web"
         assert [row["Name"] for row in server.get("internal/ui/exported-services?peer=far", token)] == expected
+
+
+@pytest.mark.usefixtures("lictor_only")
+def test_a_peer_learns_that_a_service_left_the_mesh_while_they_were_not_connected(lab):
+    """Consul offers its gateways whether or not a service has proxies."""
+    exporter, importer = lab.start_server(datacenter="far"), lab.start_server()
+    node = {"Node": "host", "Address": "127.0.0.2"}
+    sidecar = {"Kind": "connect-proxy", "Service": "proxy", "Port": 2, "Proxy": {"DestinationServiceName": "web"}}
+    for service in ({"Service": "web"}, sidecar, {"Kind": "mesh-gateway", "Service": "edge", "Port": 3}):
+        exporter.put("catalog/register", node | {"Service": service})
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "dc1"}]}])
+    establish_peering(importer, exporter)
+    importer.until(lambda: importer.get("health/connect/web?peer=far"))
+    importer.stop()
+    exporter.put("catalog/deregister", node | {"ServiceID": "proxy"})
+    importer.start()
+    importer.ready()
+    importer.until(lambda: importer.get("health/connect/web?peer=far") == [])
