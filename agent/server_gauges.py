@@ -111,8 +111,8 @@ def _merge_small_namespaces(counts: dict[Stored, int]) -> dict[Stored, int]:
 def _update_peering_gauges(server: Server, metrics: Metrics) -> None:
     peerings, _ = server.fsm.store.peerings.list_all()
     for peering in peerings:
-        status = server.peer_streams.get(peering.id)
+        status = server.peer_streams.get(peering.id) or server.ended_peer_streams.get(peering.id)
         labels = {"peer_id": peering.id, "peer_name": peering.name}
         exported = len(status.exported_services or ()) if status is not None else 0
         metrics.set_gauge("peering.exported_services", float(exported), **labels)
-        metrics.set_gauge("peering.healthy", float(status is not None), **labels)
+        metrics.set_gauge("peering.healthy", float(peering.id in server.peer_streams), **labels)

@@ -41,7 +41,7 @@ from mesh.snapshot.endpoints import (
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.wasm.references import Module
-from model.kinds import CRITICAL, EntryKind, ServiceKind
+from model.kinds import CRITICAL, SERF_HEALTH, EntryKind, ServiceKind
 from model.namespaces import Stored, spelled
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
@@ -663,7 +663,10 @@ class Services(Dependency[tuple[ServiceRef, ...]], frozen=True):
 
 
 class Servers(Dependency[tuple[Endpoint, ...]], frozen=True):
-    """The gRPC TLS endpoints of this cluster's servers, as peers use them."""
+    """The gRPC TLS endpoints of this cluster's live servers, as peers use them.
+
+    Other checks than that of gossip do not count: only the leader accepts peers, and it leads whatever they say.
+    """
 
     method = "Health.ServiceNodes"
     datacenter: str
@@ -675,7 +678,8 @@ class Servers(Dependency[tuple[Endpoint, ...]], frozen=True):
         endpoints = set()
         for row in reply.nodes or ():
             port = (row.service.meta or {}).get("grpc_tls_port", "") if row.service is not None else ""
-            if row.node is not None and port.isdigit() and CRITICAL not in {item.status for item in row.checks or ()}:
+            is_down = any(check.check_id == SERF_HEALTH and check.status == CRITICAL for check in row.checks or ())
+            if row.node is not None and port.isdigit() and not is_down:
                 endpoints.add(Endpoint(row.node.address, int(port)))
         return tuple(sorted(endpoints, key=lambda item: (item.address, item.port)))
 

@@ -119,6 +119,19 @@ async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None
     assert (await world.compose(gateway)).endpoints[theirs] == (Endpoint("10.0.0.5", 443),), "the later peering counts"
 
 
+@pytest.mark.parametrize("check_id", ["disk", "_node_maintenance", "serfHealth"])
+async def test_a_gateway_leads_peers_to_a_critical_server_unless_it_has_failed(check_id: str) -> None:
+    world = World()
+    gateway = await world.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
+    await world.register("s1", "10.0.0.1", Service="consul", Port=8300, Meta={"grpc_tls_port": "8503"})
+    await world.write(Kind="mesh", Peering={"PeerThroughMeshGateways": True})
+    check = {"Node": "s1", "CheckID": check_id, "Status": "critical"}
+    request = from_wire(RegisterRequest, {"Node": "s1", "Address": "10.0.0.1", "Checks": [check]})
+    await world.server.raft.propose(encode_command(CommandType.REGISTER, request))
+    servers = (await world.compose(gateway)).endpoints[f"server.dc1.peering.{TRUST}"]
+    assert servers == (() if check_id == "serfHealth" else (Endpoint("10.0.0.1", 8503),))
+
+
 async def _imported(
     trust_domain: str = THEIRS, has_namespaces: bool = False, protocol: str = "", **intentions: Any
 ) -> World:

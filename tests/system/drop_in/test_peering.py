@@ -126,6 +126,22 @@ def test_a_disconnected_peering_keeps_its_last_status(lab):
     assert status["ImportedServices"] == ["web"] and status["LastReceive"]
 
 
+def test_the_exports_to_a_disconnected_peer_are_still_counted(lab):
+    telemetry = {"prometheus_retention_time": "1m", "disable_hostname": True}
+    exporter, importer = lab.start_server(datacenter="east", telemetry=telemetry), lab.start_server(datacenter="west")
+    establish_peering(importer, exporter)
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "web", "Consumers": [{"Peer": "west"}]}])
+    importer.until(lambda: importer.get("peering/east")["StreamStatus"]["ImportedServices"])
+    importer.stop(signal.SIGKILL)
+    exporter.until(lambda: exporter.get("peering/west")["State"] == "FAILING")
+
+    def read_gauge():
+        lines = exporter.send("GET", "agent/metrics?format=prometheus").text.splitlines()
+        return [float(line.split()[-1]) for line in lines if line.startswith("consul_peering_exported_services{")]
+
+    until(lambda: read_gauge() == [1])
+
+
 def test_the_default_partition_may_have_any_case(importer):
     assert importer.call("POST", "peering/token", {"PeerName": "cased", "Partition": "Default"})["PeeringToken"]
     importer.call("DELETE", "peering/cased")
