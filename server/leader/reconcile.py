@@ -161,6 +161,8 @@ class Reconciler:
         """The last known IDs of live members, by their names."""
         self._spellings: dict[str, str] = {}
         """How live members spell their names. The catalog ignores case, and gossip does not."""
+        self._live_by_id: dict[str, dict[str, Member]] = {}
+        """Live members by ID and name. A renamed agent has two names until gossip finds the former one failed."""
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
         self._removals: dict[str, tuple[float, Member]] = {}
@@ -185,6 +187,9 @@ class Reconciler:
     async def reconcile_member(self, member: Member) -> None:
         """Reconcile the catalog and Raft with one member (without a status if reaped). Raises RaftError, RpcError."""
         name = NodeName(member.name)
+        if (successor := self._track_identity(member)) is not None and member.status is Status.FAILED:
+            await self.reconcile_member(successor)  # Registering the failure would give the node its former name.
+            return
         if member.status is Status.ALIVE:
             self._spellings[name] = member.name
         elif self._spellings.get(name, member.name) != member.name:
@@ -221,6 +226,18 @@ class Reconciler:
                 elif result is not None:
                     raise result
         return is_complete
+
+    def _track_identity(self, member: Member) -> Member | None:
+        """Note a member's status; return the live member that has the ID of one that is gone, if any."""
+        node_id = member.tags.get("id", "").lower()
+        if not node_id:
+            return None
+        if member.status is Status.ALIVE:
+            self._live_by_id.setdefault(node_id, {})[member.name] = member
+            return None
+        live = self._live_by_id.get(node_id, {})
+        live.pop(member.name, None)
+        return next(iter(live.values()), None)
 
     def _keep_out(self, member: Member) -> bool:
         """Return whether a member is a removed server. It stops by itself, and is then pruned from the pool."""
@@ -426,6 +443,7 @@ class Reconciler:
     async def reconcile_all(self, members: list[Member]) -> None:
         """Reconcile all members, and remove nodes that are no longer in the pool. Raises RaftError, RpcError."""
         self._spellings = {NodeName(member.name): member.name for member in members if member.status is Status.ALIVE}
+        self._live_by_id = {}
         await self.reconcile(members)
         catalog, now, slices = self._context.fsm.store.catalog, self._clock(), Slices()
         member_names, absent = {NodeName(member.name) for member in members}, {}

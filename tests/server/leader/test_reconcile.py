@@ -222,3 +222,14 @@ async def test_a_former_spelling_does_not_affect_the_node_of_a_live_member(statu
     assert check is not None and check.status == "passing" and len(server.store.catalog.instances) == 1
     await reconciler.reconcile_member(dataclasses.replace(MEMBER, status=Status.LEFT))
     assert not server.store.catalog.has_node("n1")
+
+
+async def test_a_renamed_agent_gets_its_node_back_when_its_former_name_fails() -> None:
+    server, renamed = FakeServer(), dataclasses.replace(MEMBER, name="better")
+    reconciler = Reconciler(server, server.raft)  # type: ignore[arg-type]
+    await reconciler.reconcile_member(renamed)
+    await reconciler.reconcile_member(MEMBER)  # Gossip still takes the former name for alive.
+    await reconciler.reconcile_member(dataclasses.replace(MEMBER, status=Status.FAILED))
+    check = server.store.catalog.check("better", SERF_HEALTH)
+    assert check is not None and check.status == "passing"
+    assert not server.store.catalog.has_node("n1")

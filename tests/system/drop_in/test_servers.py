@@ -67,6 +67,9 @@ def test_a_renamed_server_is_healthy_and_outlasts_its_former_name(lictor_only, l
     other.restart(node_name="better")
     server.until(lambda: FAILED in {member["Status"] for member in server.get("agent/members")})
     server.until(lambda: list_healthy_voters() == {"node1", "better"})
+    if server.get("status/leader") != server.address("server"):  # The other may never have heard of its former name.
+        server.call("POST", "operator/raft/transfer-leader")
+        server.until(lambda: server.get("status/leader") == server.address("server"))
     server.put("catalog/register", {"Node": "node2", "Address": "127.0.0.1"})  # The leader removes it last.
     server.put("agent/force-leave/node2")
     server.until(lambda: not server.get("catalog/node/node2"))
