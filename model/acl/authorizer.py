@@ -73,6 +73,9 @@ class Authorizer(Protocol):
     def allowed_some(self, resource: Resource, access: Access) -> bool:
         """Return whether `access` to any resource of a kind is allowed."""
 
+    def has_rule_for_some_anywhere(self, resource: Resource, access: Access) -> bool:
+        """Like `allowed_some_anywhere`, but the default policy does not count."""
+
     def has_rule_for_some(self, resource: Resource, access: Access) -> bool:
         """Like `allowed_some`, but the default policy does not count."""
 
@@ -120,7 +123,7 @@ class AllowAll:
         """Do nothing."""
 
     allowed_every = allowed_some = key_read = key_read_below = node_read = service_read = session_read = allowed
-    allowed_anywhere = allowed_some_anywhere = has_rule_for_some = allowed
+    allowed_anywhere = allowed_some_anywhere = has_rule_for_some = has_rule_for_some_anywhere = allowed
     require_every = require
 
 

@@ -229,6 +229,10 @@ class TokenAuthorizer:
         """Return whether access to any resource of a kind is allowed in any namespace."""
         return any(bound.allowed_some(resource, access) for bound in self._in_each_namespace())
 
+    def has_rule_for_some_anywhere(self, resource: Resource, access: Access) -> bool:
+        """Like `allowed_some_anywhere`, but the default policy does not count."""
+        return any(bound.has_rule_for_some(resource, access) for bound in self._in_each_namespace())
+
     def key_read(self, key: str) -> bool:
         """Return whether a key may be read."""
         return self.allowed("key", "read", key)

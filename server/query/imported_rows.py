@@ -30,13 +30,17 @@ class _ImportAuthorizer:
     """Wraps a token's permissions in one namespace.
 
     The writer of a service needs a rule that matches the imported name, unless `writers_read_all` and its service is in
-    this namespace.
+    this namespace. With `writers_read_all`, only a rule makes a writer, as in Consul; without, the default policy does
+    too, so that the sidecars of an upgraded datacenter keep their upstreams.
     """
 
     def __init__(self, local: Authorizer, writers_read_all: bool) -> None:
         self._local = local
         self._writers_read_all = writers_read_all
-        self._is_writer = local.allowed_some_anywhere("service", "write")
+        if writers_read_all:
+            self._is_writer = local.has_rule_for_some_anywhere("service", "write")
+        else:
+            self._is_writer = local.allowed_some_anywhere("service", "write")
         reads_all = writers_read_all and local.has_rule_for_some("service", "write")
         self._reads_every = {
             "node": reads_all or local.allowed_every("node", "read"),

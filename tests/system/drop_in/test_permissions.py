@@ -9,6 +9,7 @@ from tests.system.drop_in.lab import acl_settings, establish_peering
 ALL_NODES = 'node_prefix "" { policy = "read" }\n'
 ALL_SERVICES = 'service_prefix "" { policy = "read" }\n'
 LOCAL_DB = 'service "db" { policy = "read" }\n'
+NO_VAULT = 'service "vault" { policy = "deny" }\n'
 REGISTRAR = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "write" }\n'
 WRITER = 'service "web" { policy = "write" }\n'
 
@@ -41,6 +42,33 @@ def test_rules_for_local_names_do_not_decide_about_imports(server, rules, count)
     token = server.create_token(rules)
     assert len(server.get("health/service/db?peer=far", token)) == count
     assert len(server.get("query/db/execute", token)["Nodes"]) == count
+
+
+@pytest.fixture(scope="module")
+def open_server(shared_lab):
+    """It allows by default, and imports `db` from the peer `far`."""
+    server = shared_lab.start_server(acl=acl_settings(default_policy="allow"))
+    far = shared_lab.start_server(datacenter="far")
+    establish_peering(server, far)
+    far.put("catalog/register", {"Node": "host", "Address": "127.0.0.9", "Service": {"Service": "db"}})
+    far.write_entry("exported-services", "default", Services=[{"Name": "db", "Consumers": [{"Peer": "dc1"}]}])
+    server.until(lambda: server.get("health/service/db?peer=far"))
+    return server
+
+
+@pytest.mark.parametrize(
+    ("rules", "count"),
+    [("", 1), (NO_VAULT, 0), ('node "safe" { policy = "deny" }', 0), (NO_VAULT + WRITER, 1)],
+)
+def test_the_default_policy_makes_no_writer_that_reads_imports(open_server, rules, count):
+    assert len(open_server.get("health/service/db?peer=far", open_server.create_token(rules))) == count
+
+
+def test_without_the_gate_the_default_policy_makes_a_writer(lictor_only, open_server):
+    token = open_server.create_token(NO_VAULT)
+    for state, count in (("disabled", 1), ("enabled", 0)):
+        assert open_server.cli("operator", "feature", "set", "peering-imports-for-writers", state).returncode == 0
+        assert len(open_server.get("health/service/db?peer=far", token)) == count
 
 
 def test_without_its_gate_a_writer_reads_only_the_imports_that_its_rules_name(lictor_only, server):
