@@ -33,6 +33,7 @@ from model.kinds import (
     WARNING,
     ServiceKind,
 )
+from model.names import ServiceName
 from model.namespaces import Stored
 from model.store.watches import Watch
 from model.structs.catalog import (
@@ -64,6 +65,29 @@ class _Offer(NamedTuple):
 
     meta: PeeringServiceMeta
     status: str
+
+
+def find_redundant_spellings(store: Store, services: Iterable[ServiceRef], watch: Watch) -> set[ServiceRef]:
+    """Return all but one of the names that differ only in case: a peer keeps one set of rows for them.
+
+    The name that remains is that of the oldest proxy, whose certificate callers verify, or else of the oldest instance.
+    """
+    groups: dict[tuple[ServiceName, Stored], list[ServiceRef]] = {}
+    for service in services:
+        groups.setdefault((ServiceName(service.name), service.namespace), []).append(service)
+    redundant = set[ServiceRef]()
+    for (_, namespace), spellings in groups.items():
+        if len(spellings) == 1:
+            continue
+        catalog, name = store.catalog.within(namespace), spellings[0].name
+        registered = [
+            ServiceRef(row.service.proxy.destination_service_name or row.service.service, namespace)
+            for rows, _ in (catalog.connect_instances(name, watch), catalog.service_instances(name))
+            for row in sorted(rows, key=lambda row: row.service.create_index)
+        ]
+        chosen = next((service for service in registered if service in spellings), spellings[0])
+        redundant.update(service for service in spellings if service != chosen)
+    return redundant
 
 
 def exported_service(

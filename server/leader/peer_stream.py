@@ -56,7 +56,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service, without_details
+from server.leader.exports import exported_service, find_redundant_spellings, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -318,19 +318,21 @@ class PeerStream:
     async def _export_services(self) -> None:
         """Export the names of all exported services; a task of its own exports each."""
         await self._subscribed[SERVICES].wait()  # From then on it is known whether the peer has namespaces.
-        sent: list[ServiceRef] | None = None
+        sent: tuple[list[ServiceRef], set[ServiceRef]] | None = None
         while True:
             store, watch = self._context.fsm.store, Watch()
             exported = list(list_exports(store, watch, self._peering.name)[0])
-            if exported == sent:
+            redundant = find_redundant_spellings(store, exported, watch)
+            if (exported, redundant) == sent:
                 await watch.wait(store.watches, MAX_WATCH)
                 await asyncio.sleep(DEBOUNCE)
                 continue
-            sent = exported
+            sent = exported, redundant
             services = self._select_exports(exported)
-            names = list(services)
+            names = list(services)  # In all spellings: Consul removes a service if one of its spellings is missing.
+            services = {name: service for name, service in services.items() if service not in redundant}
             await self._send_resource(SERVICES, "exported-service-list", encode(ServiceNames(services=names)))
-            await self._export_tasks.cancel([self._exporting.pop(name) for name in self._exporting.keys() - set(names)])
+            await self._export_tasks.cancel([self._exporting.pop(name) for name in self._exporting.keys() - services])
             await self._subscribed[SERVICE].wait()  # Once for all of them.
             for name, service in services.items():
                 if name not in self._exporting:

@@ -185,6 +185,35 @@ def test_instances_may_differ_in_the_case_of_their_name(exporter, importer):
     until(lambda: len(imported(importer, "mixed")) == 3)
 
 
+def test_an_instance_in_another_case_does_not_change_whom_a_peer_calls(lab):
+    exporter, importer = lab.start_server(datacenter="far"), lab.start_server()
+    spellings = {"web": "Web", "Api": "api"}
+
+    def add(node, **service):
+        exporter.put("catalog/register", {"Node": node, "Address": "127.0.0.2", "Service": service})
+
+    def await_imports(count):
+        """A service that is added later arrives after what the other changes have caused."""
+        for name in spellings:
+            importer.until(lambda name=name: len(imported(importer, name)) == count)
+        add("host", Service=f"later-{count}")
+        importer.until(lambda: imported(importer, f"later-{count}"))
+        for name in spellings:
+            rows = importer.until(lambda name=name: importer.get(f"health/connect/{name}?peer=far"))
+            assert [row["Service"]["Connect"]["PeerMeta"]["SpiffeID"][0].split("/")[-1] for row in rows] == [name]
+
+    add("host", Kind="mesh-gateway", Service="edge", Port=3)
+    for name in spellings:
+        add("host", Service=name)
+        add("host", Kind="connect-proxy", Service=f"{name}-proxy", Port=2, Proxy={"DestinationServiceName": name})
+    exporter.write_entry("exported-services", "default", Services=[{"Name": "*", "Consumers": [{"Peer": "dc1"}]}])
+    establish_peering(importer, exporter)
+    await_imports(1)
+    for name in spellings.values():
+        add("other", Service=name)
+    await_imports(2)
+
+
 def test_a_token_has_the_wan_addresses_of_the_servers(exporter):
     token = json.loads(base64.b64decode(exporter.call("POST", "peering/token", {"PeerName": "wan"})["PeeringToken"]))
     assert token["ServerAddresses"] == [f"{SERVER_WAN_ADDRESS}:{exporter.ports['grpc_tls']}"]
