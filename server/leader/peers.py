@@ -102,7 +102,7 @@ class PeerStreams:
                 if (has_leftovers or row.state == DELETING) and row.id not in self._deleting:
                     self._deleting.add(row.id)
                     tasks.create_task(self._delete_imports(row))
-                elif row.id in active and row.peer_id and row.state != PENDING and row.id not in self._dial_tasks:
+                elif row.id in active and _can_dial(store.peerings, row) and row.id not in self._dial_tasks:
                     self._dial_tasks[row.id] = store.peerings.secrets.get(row.id), tasks.create_task(self._dial(row.id))
             await watch.wait(store.watches, 60.0)
 
@@ -272,6 +272,15 @@ class PeerStreams:
     def _record_end(self, peering_id: str) -> None:
         if (status := self._context.peer_streams.pop(peering_id, None)) is not None:
             self._context.ended_peer_streams[peering_id] = status
+
+
+def _can_dial(peerings: Peerings, row: Peering) -> bool:
+    """Return whether this side opens the stream, and has a secret for it.
+
+    A pending peering has its earlier secret if a leader was lost while it was being established again.
+    """
+    secrets = peerings.secrets.get(row.id)
+    return bool(row.peer_id) and (row.state != PENDING or (secrets is not None and bool(secrets.active)))
 
 
 def client_address(stream: "_InboundStream") -> str:

@@ -342,7 +342,7 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
     try:
         secret = await _exchange_secret(context, token)
     except RpcError:
-        # A bad token must not end a peering that works: a pending one is not dialled.
+        # A bad token must not end a peering that works: its addresses and CAs may be wrong.
         current = context.fsm.store.peerings.rows.get(row.id)
         if existing is not None and existing.state != PENDING and current is not None and current.state != DELETING:
             await propose(context, CommandType.PEERING, PeeringWrite(peering=existing))

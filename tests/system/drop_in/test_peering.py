@@ -1,7 +1,11 @@
 """Which instances a peer's calls to exported TCP services reach."""
 
+import http.client
+import json
 import os
 import signal
+import socket
+from contextlib import closing
 
 import pytest
 
@@ -140,6 +144,23 @@ def test_the_exports_to_a_disconnected_peer_are_still_counted(lab):
         return [float(line.split()[-1]) for line in lines if line.startswith("consul_peering_exported_services{")]
 
     until(lambda: read_gauge() == [1])
+
+
+def test_a_peering_survives_the_loss_of_the_leader_that_establishes_it_again(lab):
+    acceptor, dialer = lab.start_server(datacenter="east"), lab.start_server(datacenter="west")
+    establish_peering(dialer, acceptor)
+    token = acceptor.call("POST", "peering/token", {"PeerName": "west"})
+    acceptor.stop(signal.SIGKILL)
+    silent = socket.create_server(("127.0.0.1", acceptor.ports["grpc_tls"]))  # The exchange waits for it.
+    with silent, closing(http.client.HTTPConnection(dialer.address("http"))) as connection:
+        request = {"PeerName": "east", "Meta": {"attempt": "second"}, **token}
+        connection.request("POST", "/v1/peering/establish", json.dumps(request))
+        until(lambda: dialer.get("peering/east").get("Meta"))
+        dialer.stop(signal.SIGKILL)
+    for server in (acceptor, dialer):
+        server.start()
+        server.ready()
+    dialer.until(lambda: dialer.get("peering/east")["State"] == "ACTIVE")
 
 
 def test_the_default_partition_may_have_any_case(importer):
