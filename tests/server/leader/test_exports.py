@@ -384,11 +384,11 @@ async def test_a_service_too_large_for_one_message_does_not_end_the_stream(
         return {one.resource_id for one in responses if one is not None and one.resource_url == SERVICE}
 
     async with asyncio.timeout(60):
-        while not told():
+        while "b-sidecar-proxy" not in told():
             await asyncio.sleep(0.01)
     assert not running.done()
     running.cancel()
-    assert told() == {"b"}
+    assert told() == {"a-sidecar-proxy", "b", "b-sidecar-proxy"}
 
 
 def test_a_large_service_is_sent_without_the_details_of_its_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
