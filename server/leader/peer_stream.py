@@ -508,6 +508,7 @@ class PeerStream:
         row = self._context.fsm.store.peerings.rows.get(self._peering.id)
         if row is not None and row.peer_id and roots and set(roots) != set(row.peer_ca_pems or ()):
             await change_peering(self._context, row, peer_ca_pems=roots)  # Those of its token may have been retired.
+        stored_bundle = self._context.fsm.store.peerings.bundles.get(self._peering.name)
         if owner := self._find_other_owner(bundle.trust_domain, roots):
             log.warning(
                 "peer %s has the trust domain of %s (%s): its services are listed, but the mesh cannot call them or be "
@@ -516,9 +517,11 @@ class PeerStream:
                 owner,
                 bundle.trust_domain,
             )
+            if stored_bundle is not None and stored_bundle.root_pems:  # They are of the cluster that had this name.
+                emptied = PeeringTrustBundle(trust_domain=stored_bundle.trust_domain, peer_name=self._peering.name)
+                await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, emptied)
             return
         new_bundle = PeeringTrustBundle(trust_domain=bundle.trust_domain, peer_name=self._peering.name, root_pems=roots)
-        stored_bundle = self._context.fsm.store.peerings.bundles.get(self._peering.name)
         if stored_bundle is not None and (stored_bundle.trust_domain, stored_bundle.root_pems) == (
             new_bundle.trust_domain,
             roots,

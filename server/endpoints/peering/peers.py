@@ -200,7 +200,7 @@ def _select_trusted(bundles: list[PeeringTrustBundle], may_share: bool) -> list[
     A peer is left out while it lacks the newest root of the domain's first peer, whose rotation it could block.
     """
     by_domain: dict[str, list[PeeringTrustBundle]] = {}
-    for bundle in sorted(bundles, key=attrgetter("create_index")):
+    for bundle in sorted((bundle for bundle in bundles if bundle.root_pems), key=attrgetter("create_index")):
         sharing = by_domain.setdefault(bundle.trust_domain.lower(), [])
         if not sharing or (may_share and _find_newest_root(sharing[0]) in (bundle.root_pems or ())):
             sharing.append(bundle)

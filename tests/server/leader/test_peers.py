@@ -169,7 +169,8 @@ async def test_peers_of_one_trust_domain_get_only_their_common_roots() -> None:
 
     await report("north", "north.consul", [other])
     await report("north", "far.consul", [shared])
-    assert (await list_roots("web"))["north"] == [other], "a peer cannot move into another's domain"
+    assert "north" not in await list_roots("web"), "a peer gets no other's domain, and its former roots do not stay"
+    await report("north", "north.consul", [other])
 
     with mock.patch("time.time", return_value=time.time() + 10):
         newer = await create_root()
