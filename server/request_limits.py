@@ -37,6 +37,8 @@ _EXEMPT_PREFIXES = (
     *("Operator.Autopilot", "Operator.Raft", "Operator.ServerHealth", "Operator.TransferLeader"),
 )
 """The methods for a server's status, for agents without gossip, and for repairing an overloaded cluster."""
+_AUTO_CONFIG = "AutoConfig.InitialConfiguration"
+"""It counts as a read, as in Consul, so that an agent can join while writes are refused."""
 
 
 HasAccess = Callable[[str], bool]
@@ -161,6 +163,7 @@ class RequestLimits:
 
     def count_call(self, method: str, is_read: bool, is_leader: bool) -> None:
         """Count a call. Raises RpcError if there were too many; clients retry leader-only calls later."""
+        is_read = is_read or method == _AUTO_CONFIG
         bucket = self._reads if is_read else self._writes
         if (
             self.mode == DISABLED

@@ -1,5 +1,9 @@
 """Decides which calls a datacenter passes on to another, by `model.methods.ServedBy`."""
 
+import functools
+import logging
+from typing import TypeVar
+
 import msgspec
 
 from mesh.exports import ONLY_IN_PRIMARY
@@ -13,11 +17,31 @@ from model.structs.config_rpc import ConfigDocumentsRequest, ConfigEntryRequest
 from server.query.context import Context
 from server.state.feature_gates import is_enabled
 
+log = logging.getLogger("lictor.acl")
+
+W = TypeVar("W", bound=Wire)
+
 
 def check_forwardable(context: Context, name: str, datacenter: str) -> None:
     """Raise RpcError if a call for another datacenter must not be passed on."""
     if name in METHODS and METHODS[name].served_by is ServedBy.RECEIVER:
         raise RpcError(f"mismatched datacenter: the agent is in {datacenter}, this server in {context.datacenter}")
+
+
+def without_local_token(context: Context, args: W) -> W:
+    """Return the arguments of a call for another datacenter, where a local token has the anonymous one's rights."""
+    token = context.fsm.store.acl.token_by_secret(getattr(args, "token", ""))
+    if token is None or not token.local:
+        return args
+    if context.acl.is_local("") and not context.acl.authorizer("").allowed_some("service", "read"):
+        _warn_of_local_token(token.accessor_id)
+    return msgspec.structs.replace(args, token="")
+
+
+@functools.lru_cache(4096)
+def _warn_of_local_token(accessor: str) -> None:
+    """Say once why a token finds nothing in other datacenters; its caller only gets empty lists."""
+    log.warning("a local token is anonymous in other datacenters, and sees no services there: accessorID=%s", accessor)
 
 
 def is_for_primary(context: Context, name: str, args: Wire) -> bool:

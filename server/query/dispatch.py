@@ -1,7 +1,6 @@
 """Dispatch calls to endpoints: here, on the leader, or in another datacenter."""
 
 import functools
-import logging
 import time
 from collections.abc import Coroutine
 from typing import Any, Protocol
@@ -36,15 +35,13 @@ from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.query.authorizer import find_home, has_access
 from server.query.call_metrics import CALL_METRICS
 from server.query.context import Context
-from server.query.datacenters import address_to_primary, check_forwardable, is_for_primary
+from server.query.datacenters import address_to_primary, check_forwardable, is_for_primary, without_local_token
 from server.query.reader import Deposed, Reader
 from server.query.reads import Finished, can_serve_reads
-from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
+from server.query.registry import FOLLOW_UPS, LOCAL, READS, STORED_TOKENS, WRITES
 from server.query.routing import AT_FOLLOWER, CONFIRMED, FORWARD, ReadRoute, route_read
 from server.query.writes import confirm_namespaces
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
-
-log = logging.getLogger("lictor.acl")
 
 _WRITE_TIMES = {
     method: METRICS.sample(name)
@@ -235,11 +232,7 @@ async def _forward_to_datacenter(
     """Forward a call to a server of another datacenter."""
     if passed.final or passed.datacenters >= MAX_DATACENTERS:
         raise NoPathToDatacenter()
-    token = context.fsm.store.acl.token_by_secret(getattr(args, "token", ""))
-    if token is not None and token.local:  # It is not valid there, so the call has the anonymous token's permissions.
-        args = msgspec.structs.replace(args, token="")
-        if context.acl.is_local("") and not context.acl.authorizer("").allowed_some("service", "read"):
-            _warn_of_local_token(token.accessor_id)
+    args = without_local_token(context, args)
     forwarding = ForwardingInfo(False, passed.datacenters + 1)
     last_error: ConnectionError | None = None
     for address in context.route(datacenter):
@@ -257,12 +250,6 @@ async def _forward_to_datacenter(
     if datacenter.lower() in (name.lower() for name in context.datacenters()):
         raise DatacenterUnreachable()
     raise NoPathToDatacenter()
-
-
-@functools.lru_cache(4096)
-def _warn_of_local_token(accessor: str) -> None:
-    """Say once why a token finds nothing in other datacenters; its caller only gets empty lists."""
-    log.warning("a local token is anonymous in other datacenters, and sees no services there: accessorID=%s", accessor)
 
 
 def _unknown_method_error(method: str) -> RpcError:
@@ -354,9 +341,13 @@ async def _run_on_leader(
 
 
 async def _execute_read(context: Dispatcher, route: ReadRoute, method: str, args: Query, finish: Finish | None) -> Any:
-    """Run a read on this server, and the step that follows it."""
+    """Run a read on this server, with the steps before and after it."""
     next_step, started = FOLLOW_UPS.get(method), time.perf_counter()
     try:
+        if method in STORED_TOKENS and context.acl.enabled and (secret := STORED_TOKENS[method](context, args)):
+            await context.acl.prepare(secret)
+            if context.acl.has_long_rules:
+                await context.acl.parse_long_rules(secret)
         if next_step is None:
             return await context.reader.run(route, method, args, finish)
         return await next_step(context, args, await context.reader.run(route, method, args))

@@ -20,6 +20,8 @@ CallFunction = Callable[[Context, Any], Awaitable[Any]]
 READS: dict[str, ReadFunction] = {}
 WRITES: dict[str, CallFunction] = {}
 LOCAL: dict[str, CallFunction] = {}
+STORED_TOKENS: dict[str, Callable[[Context, Any], str]] = {}
+"""For reads that may use another token than the caller's: `(context, args) -> secret`, or "" for none."""
 FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
 """Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
 ACROSS_NAMESPACES = {
@@ -71,6 +73,11 @@ def read(method: str) -> Callable[[R], R]:
         return function
 
     return register
+
+
+def stored_token(method: str) -> Callable[[R], R]:
+    """Register the lookup of a read's other token: `(context, args) -> secret`. It is resolved before the read."""
+    return _register_in(STORED_TOKENS, method, (STORED_TOKENS,))
 
 
 def follow_up(method: str) -> Callable[[R], R]:

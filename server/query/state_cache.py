@@ -57,7 +57,14 @@ from server.query.reads import (
     was_restored_recently,
     with_meta,
 )
-from server.query.registry import ACROSS_NAMESPACES, COMPARED_WITH_ARGUMENT, FOLLOW_UPS, READS, SHARED_LISTS
+from server.query.registry import (
+    ACROSS_NAMESPACES,
+    COMPARED_WITH_ARGUMENT,
+    FOLLOW_UPS,
+    READS,
+    SHARED_LISTS,
+    STORED_TOKENS,
+)
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
@@ -306,13 +313,13 @@ class StateCache:
     def query(self, method: str, args: Query) -> StateQuery | None:
         """Return the query of a call; None for one that has to be made each time.
 
-        The step after a read may make calls, and takes more than one loop iteration.
+        The steps before and after a read may make calls, and take more than one loop iteration.
         """
         local_datacenter = self.context.datacenter
         is_local = (
             getattr(args, "datacenter", local_datacenter) or local_datacenter
         ).lower() == local_datacenter.lower()
-        if method not in READS or method in FOLLOW_UPS or not is_local:
+        if method not in READS or method in FOLLOW_UPS or method in STORED_TOKENS or not is_local:
             return None
         return self.find_query(method, args)
 

@@ -100,6 +100,11 @@ class Queries:
 
         Raises RpcError when the ID is a template's, or when a template cannot be rendered.
         """
+        row = self.find(name_or_id)
+        return query_templates.render(row, name_or_id, segment) if row is not None and row.template.type else row
+
+    def find(self, name_or_id: str) -> PreparedQuery | None:
+        """Return the stored query or template for a name or an ID. Raises RpcError when the ID is a template's."""
         row = self.rows.get(name_or_id) or self.rows.get(name_or_id.lower())
         if row is not None:
             if row.template.type:
@@ -114,4 +119,4 @@ class Queries:
             is_match = row.template.type and name.startswith(row.name.lower())
             if is_match and (best is None or len(row.name) > len(best.name)):
                 best = row
-        return query_templates.render(best, name_or_id, segment) if best is not None else None
+        return best

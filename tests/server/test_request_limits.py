@@ -175,3 +175,9 @@ def test_a_global_entry_with_priority_replaces_the_limits_of_files() -> None:
     assert refusal(taken, is_read=True)
     taken.apply_entries([limit(name="global", priority=True)])
     assert not refusal(taken, is_read=True)
+
+
+def test_auto_config_counts_as_a_read() -> None:
+    taken, _ = limits("enforcing", read_rate=1.0, write_rate=0.0)
+    refusals = [refusal(taken, method="AutoConfig.InitialConfiguration", is_read=False) for _ in range(11)]
+    assert refusals == [""] * 10 + [TooManyReads.TEXT]

@@ -17,6 +17,7 @@ from model.structs.queries import (
     QueryFailoverTarget,
 )
 from server.query.context import Context
+from server.query.datacenters import without_local_token
 
 log = logging.getLogger("lictor.server")
 
@@ -78,7 +79,7 @@ async def execute_failover(
         )
         result = msgspec.structs.replace(result, failovers=number)
         try:
-            reply = await _execute_remote(context, request)
+            reply = await _execute_remote(context, without_local_token(context, request))
             if reply.namespace != namespace:  # An older server has ignored the field.
                 raise RpcError("its servers do not support namespaces")
         except RpcError as error:

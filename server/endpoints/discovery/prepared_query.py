@@ -38,7 +38,7 @@ from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer, scope
 from server.query.context import Context
 from server.query.imported_rows import rights_for_peer
-from server.query.registry import follow_up, read, write
+from server.query.registry import follow_up, read, stored_token, write
 from server.query.selection import sort_by_distance
 from server.query.writes import propose, serialize_writes
 from server.state.query_templates import check_expressions
@@ -242,6 +242,13 @@ def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
     return PreparedQueryExplainResponse(query=_redact_token(query, authz))
 
 
+@stored_token("PreparedQuery.Execute")
+def find_query_token(context: Context, args: PreparedQueryExecuteRequest) -> str:
+    """Return the token of the query that a name resolves to, without rendering a template."""
+    query = context.fsm.store.queries.find(args.query_id_or_name)
+    return query.token if query is not None else ""
+
+
 @read("PreparedQuery.Execute")
 def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExecuteResponse:
     """Return the local instances that a query matches, in random order or nearest first."""
@@ -286,6 +293,12 @@ async def execute_with_failover(
         return nodes[: args.limit] if args.limit > 0 else nodes
 
     return await execute_failover(context, args, query, result, find_here)
+
+
+@stored_token("PreparedQuery.ExecuteRemote")
+def find_remote_token(context: Context, args: PreparedQueryExecuteRemoteRequest) -> str:
+    """Return the token of another datacenter's query."""
+    return args.query.token
 
 
 @read("PreparedQuery.ExecuteRemote")
