@@ -93,7 +93,8 @@ def certificate_request(config: Config, domain: str) -> tuple[str, str]:
     """Create a key and a certificate request for the agent (PEM); `domain` is the mesh's trust domain."""
     key = certificates.generate_key()
     identity = AgentIdentity(domain, config.datacenter, config.node_name)
-    dns = ("localhost", *config.auto_encrypt.dns_san)
+    hosts = (name.partition(":")[0] for name in config.auto_encrypt.dns_san)  # A certificate names no ports.
+    dns = ("localhost", *filter(None, hosts))
     addresses = ("127.0.0.1", "::1", *config.auto_encrypt.ip_san)
     request = certificates.create_request(key, identity, tuple(dict.fromkeys(dns)), tuple(dict.fromkeys(addresses)))
     return certificates.key_pem(key), request

@@ -337,7 +337,7 @@ def create_request(
     request = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(x509.Name([]))
-        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=True)  # RFC 5280 requires it without a subject.
         .sign(key, signature_hash(key))
     )
     return request.public_bytes(serialization.Encoding.PEM).decode()

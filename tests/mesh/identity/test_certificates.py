@@ -153,6 +153,12 @@ def test_keys_are_of_a_kind_and_size_that_can_be_used() -> None:
         certificates.load_request(requested(AGENT.uri) + " " * 70_000)
 
 
+def test_the_names_of_a_request_without_a_subject_are_critical() -> None:
+    request, _ = certificates.load_request(certificates.create_request(certificates.generate_key(), AGENT))
+    assert not request.subject
+    assert request.extensions.get_extension_for_class(x509.SubjectAlternativeName).critical
+
+
 def test_authorities_that_were_created_in_any_wrong_time_zone_are_valid() -> None:
     key, now, authority = certificates.generate_key(), 1.8e9, CaIdentity(DOMAIN)
     ahead = now + 26 * 3600

@@ -8,6 +8,7 @@ from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from mesh.identity.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
@@ -46,6 +47,18 @@ def test_the_certificate_from_auto_encrypt_serves_rpc_and_grpc(shared_lab, serve
     )
     assert client.put("kv/a", 1)
     assert fetch_certificate(client, "grpc_tls")
+
+
+def test_names_for_auto_encrypt_lose_their_ports(shared_lab, server, authority):
+    client = shared_lab.start_client(
+        server,
+        auto_encrypt={"tls": True, "dns_san": ["a.example:8501", "a.example", ":8501", "b.example:https"]},
+        tls={"internal_rpc": {"ca_file": authority.ca}},
+        ports={"server": server.ports["server"], "https": free_ports(1)[0]},
+    )
+    certificate = x509.load_pem_x509_certificate(fetch_certificate(client, "https").encode())
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.DNSName) == ["localhost", "a.example", "b.example"]
 
 
 def test_checks_use_the_certificate_and_the_roots_from_auto_encrypt(shared_lab, server, authority):
