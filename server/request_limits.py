@@ -33,7 +33,7 @@ _LONGEST_WAIT = 60
 _EXCEEDED = METRICS.counter("rpc.rate_limit.exceeded")
 """Counts the refusals of entries; those of `limits.request_limits` have labels."""
 _EXEMPT_PREFIXES = (
-    *("Status.", "Membership.Report"),
+    *("Status.", "Membership.Report", "Membership.Leave", "Membership.ForceLeave"),
     *("Operator.Autopilot", "Operator.Raft", "Operator.ServerHealth", "Operator.TransferLeader"),
 )
 """The methods for a server's status, for agents without gossip, and for repairing an overloaded cluster."""

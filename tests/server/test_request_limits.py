@@ -181,3 +181,8 @@ def test_auto_config_counts_as_a_read() -> None:
     taken, _ = limits("enforcing", read_rate=1.0, write_rate=0.0)
     refusals = [refusal(taken, method="AutoConfig.InitialConfiguration", is_read=False) for _ in range(11)]
     assert refusals == [""] * 10 + [TooManyReads.TEXT]
+
+
+def test_an_agent_without_gossip_leaves_while_writes_are_refused() -> None:
+    taken, _ = limits("enforcing", read_rate=0.0, write_rate=0.0)
+    assert not refusal(taken, method="Membership.Leave", is_read=False)

@@ -181,3 +181,11 @@ def test_a_long_blocking_query_outlives_a_restart_of_its_server(lictor_only, lab
         time.sleep(16)
         server.restart()
         assert response.result().status == 200
+
+
+def test_force_leave_is_answered_while_writes_are_refused(lab):
+    server = lab.start_server()
+    server.reload(limits={"request_limits": {"mode": "enforcing", "write_rate": 0}})
+    server.until(lambda: server.send("PUT", "kv/key", b"").status == 503)
+    response = server.send("PUT", "agent/force-leave/missing")
+    assert (response.status, response.text) == (500, "agent: No node found with name 'missing'")
