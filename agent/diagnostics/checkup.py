@@ -15,7 +15,7 @@ from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, Loopback
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
 from agent.diagnostics.spiffe import SpiffeFacts, diagnose_spiffe
 from gossip.attached_members import has_gossip
-from gossip.consul import find_without_namespaces, parse_server
+from gossip.consul import drop_former_names, find_without_namespaces, parse_server
 from gossip.core import Member, Status
 from model.errors import NoLeader
 from model.feature_gates import RESTRICT_PROXY_CODE
@@ -174,7 +174,7 @@ def _check_leader(facts: Facts) -> Iterator[Finding]:
 
 
 def _check_servers(facts: Facts) -> Iterator[Finding]:
-    servers = [info for member in facts.members if (info := parse_server(member)) is not None]
+    servers = drop_former_names([info for member in facts.members if (info := parse_server(member)) is not None])
     present = [info for info in servers if info.status is not Status.LEFT]
     alive = [info for info in present if info.status is Status.ALIVE]
     expected = max((len(present), *(info.expect for info in alive)))

@@ -1,5 +1,6 @@
 """What `lictor check` finds, and what it advises."""
 
+import dataclasses
 from typing import Any
 
 import pytest
@@ -195,3 +196,9 @@ def test_hidden_members_are_checked_without_their_names() -> None:
     shown, hidden = diagnose(facts), diagnose(hide_members(facts, lambda name: False))
     assert [finding[:2] for finding in hidden] == [finding[:2] for finding in shown]
     assert all(word in str(shown) and word not in str(hidden) for word in ("s2", "s3", "10.0.0.2"))
+
+
+def test_the_former_name_of_a_running_server_is_not_missed() -> None:
+    former = dataclasses.replace(server(3, status=Status.FAILED), name="former")
+    findings = diagnose(Facts(**WELL | {"members": [server(1), server(2), server(3), former]}))
+    assert [row.text for row in findings if row.subject == "servers"] == ["3 of 3 servers alive"]
