@@ -80,7 +80,6 @@ from model.structs.config_entries import (
 )
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
-_NOT_IN_MESH = frozenset((ServiceRef("consul"),))
 _DEFAULT_REQUEST_TIMEOUT = 15.0
 _OUTLIERS = OutlierDetection(max_ejection_percent=50)
 """A gateway skips endpoints that keep failing. By default Envoy would skip none in a small cluster."""
@@ -195,8 +194,6 @@ def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> list
     resolvers = _list_entries(draft, EntryKind.SERVICE_RESOLVER)
     services = draft.require(Services(datacenter, namespace=namespaces)) or ()
     for reference in services:
-        if reference in _NOT_IN_MESH:
-            continue
         resolver = (resolvers or {}).get(reference)
         for subset, definition in _subsets(resolver):
             endpoints = _subset_endpoints(draft, reference, definition)

@@ -170,3 +170,13 @@ def test_a_subset_with_only_passing_leaves_out_every_other_status(server, mesh):
         register_proxy(server, f"127.0.9.{number}", "picky", status)
     start_sidecar(mesh, "chooser", Upstreams=[{"DestinationName": "picky", "LocalBindPort": free_ports(1)[0]}])
     assert until(lambda: list_healthy(mesh, "chooser", "good.picky.")) == {"127.0.9.1"}
+
+
+def test_a_mesh_gateway_leads_to_the_proxies_of_the_service_consul_but_not_to_the_servers(server, mesh):
+    proxy = {"DestinationServiceName": "consul"}
+    register(server, "127.0.20.1", "consul-proxy", Kind="connect-proxy", Proxy=proxy)
+    gateway = {"Kind": "mesh-gateway", "Name": "doorway", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+    server.put("agent/service/register", gateway)
+    mesh.callback(server.put, "agent/service/deregister/doorway")
+    mesh.envoy("doorway", "-proxy-id=doorway")
+    assert until(lambda: list_endpoints(mesh, "doorway", "consul.")) == {("127.0.20.1", 1): 1}
