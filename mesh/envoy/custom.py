@@ -34,14 +34,15 @@ class CustomError(ValueError):
     """Invalid custom configuration; the message is the reason."""
 
 
-def parse_message(text: str, kind: type[Any]) -> Message:
+def parse_message(text: str, kind: type[Any], allows_unknown_extensions: bool = False) -> Message:
     """Parse a message from its JSON, which may be wrapped with its type. Raises CustomError."""
     try:
         document = json.loads(text)
         if not isinstance(document, dict):
             raise CustomError(f"expected an object, not {type(document).__name__}")
         _load_types(document)
-        document = {key: _wrap_unknown_extensions(value) for key, value in document.items()}
+        if allows_unknown_extensions:
+            document = {key: _wrap_unknown_extensions(value) for key, value in document.items()}
         if "@type" not in document:
             return json_format.ParseDict(document, kind())
         wrapped = json_format.ParseDict(document, any_pb2.Any())
@@ -114,10 +115,11 @@ def custom_cluster(cluster: Cluster) -> Message:
 
 def custom_listener(listener: Listener) -> Message:
     """Translate a custom listener. One for calls from the mesh gets its TLS and intentions. Raises CustomError."""
-    message = parse_message(listener.custom, listener_pb2.Listener)
     default_chain = listener.chains[0]
     if default_chain.tls is None:
-        return message
+        return parse_message(listener.custom, listener_pb2.Listener, allows_unknown_extensions=True)
+    # An Envoy that lacks an extension would reject this listener, and keep the earlier one with its intentions.
+    message = parse_message(listener.custom, listener_pb2.Listener)
     authorization = custom_authorization(listener)
     fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
     for chain in (*message.filter_chains, *fallback):

@@ -344,6 +344,24 @@ def test_a_custom_listener_may_have_a_filter_of_envoys_contrib_builds(mesh):
     until(lambda: "mysql_proxy.v3.MySQLProxy" in mesh.log("shop"))  # This build of Envoy looks for the filter in vain.
 
 
+@pytest.mark.usefixtures("lictor_only")
+def test_a_public_listener_with_an_unknown_filter_does_not_keep_earlier_intentions(server, mesh):
+    """An Envoy that rejects a listener goes on with the earlier one."""
+    port, other = free_ports(2)
+    server.write_entry("service-defaults", "stock", Protocol="http")
+    mesh.service("stock")
+    mesh.service("till", proxy={"Upstreams": [{"DestinationName": "stock", "LocalBindPort": port}]})
+    until(lambda: ask(port) == (200, "stock"))
+    sidecar = server.get("agent/service/stock-sidecar-proxy")
+    unknown = {"@type": f"{TYPES}.extensions.filters.network.mysql_proxy.v3.MySQLProxy", "stat_prefix": "x"}
+    config = {"envoy_public_listener_json": listener_config(other, unknown)["envoy_listener_json"]}
+    fields = {name: sidecar[name] for name in ("ID", "Kind", "Port", "Address")}
+    proxy = sidecar["Proxy"] | {"Config": config}
+    server.put("agent/service/register", fields | {"Name": sidecar["Service"], "Proxy": proxy, "Check": PASSING})
+    server.write_entry("service-intentions", "stock", Sources=[{"Name": "till", "Action": "deny"}])
+    until(lambda: ask(port)[0] != 200, 25)
+
+
 def test_a_custom_listener_finds_the_cluster_of_a_query(server, mesh):
     (port,) = free_ports(1)
     server.call("POST", "query", {"Name": "find", "Service": {"Service": "found"}})
