@@ -12,6 +12,7 @@ from model.kinds import SERF_HEALTH
 from model.names import SERVERS_SERVICE
 from model.scoped_ids import ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress
+from model.structs.free_form import has_same_booleans
 
 _SERVERS_SERVICE = ScopedID(SERVERS_SERVICE)
 _SERF_HEALTH = ScopedID(SERF_HEALTH)
@@ -100,9 +101,10 @@ def is_same_service(local: NodeService, remote: NodeService | None) -> bool:
         meta=remote.meta or None,
         tags=remote.tags or None,
     )
-    return _own_addresses(local) == _own_addresses(remote) and normalized == msgspec.structs.replace(
+    wanted = msgspec.structs.replace(
         local, tagged_addresses=None, create_index=0, modify_index=0, meta=local.meta or None, tags=local.tags or None
     )
+    return _own_addresses(local) == _own_addresses(remote) and normalized == wanted and has_same_booleans(local, remote)
 
 
 def _own_addresses(service: NodeService) -> dict[str, ServiceAddress]:

@@ -29,6 +29,7 @@ from model.errors import AccessDenied, ClusterUnavailable, NoLeader, OtherBytesE
 from model.kinds import PASSING
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
+from model.structs.free_form import has_same_booleans
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")
@@ -169,12 +170,12 @@ class LocalState:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""
         effective, service_id = service, service_key(service)
         previous = self.registered.get(service_id)
-        if previous == service:
+        if previous == service and has_same_booleans(previous, service):
             effective = self.services[service_id]  # With its central defaults and overridden tags.
         elif service.enable_tag_override:
             self._recently_registered.add(service_id)
         # A rejected registration may succeed with the new token.
-        is_changed = self.services.get(service_id) != effective or self._service_tokens.get(service_id, "") != token
+        is_changed = self._differs(service_id, effective) or self._service_tokens.get(service_id, "") != token
         if is_changed or service_id in self._postponed:
             self._changes.mark_service(service_id)
         self.registered[service_id], self.services[service_id] = service, effective
@@ -185,6 +186,10 @@ class LocalState:
                 self.checks[check_key(check)] = with_owner(check, service)
                 self._changes.mark_check(check_key(check))
         self._notify_change(service_id)
+
+    def _differs(self, service_id: ScopedID, service: NodeService) -> bool:
+        synced = self.services.get(service_id)
+        return synced != service or not has_same_booleans(synced, service)
 
     def prefer_catalog_tags(self) -> None:
         """Use the catalog's tags for services with `EnableTagOverride`: those from before a restart are older."""
@@ -219,7 +224,8 @@ class LocalState:
         previous = self.services.get(service_id)
         if previous is not None and service.enable_tag_override:
             service = msgspec.structs.replace(service, tags=previous.tags)
-        if previous is not None and (previous != service or self.find_effective(service_id) != EffectiveProxy(service)):
+        is_changed = self._differs(service_id, service) or self.find_effective(service_id) != EffectiveProxy(service)
+        if previous is not None and is_changed:
             self.services[service_id], self._effective_proxies[service_id] = service, EffectiveProxy(service)
             self._changes.mark_service(service_id)
             self._notify_change(service_id)

@@ -25,7 +25,7 @@ class LogFormat(IntEnum):
     RELEASE_0_8 = 7
     """The fields that `model.compat.newer_fields` lists for it."""
     RELEASE_0_9 = 8
-    """Operators and literals in the templates of prepared queries."""
+    """Operators and literals in the templates of prepared queries, and the marker `exact-booleans`."""
 
 
 CURRENT_FORMAT = max(LogFormat)

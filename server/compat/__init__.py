@@ -39,6 +39,7 @@ For what earlier releases left behind, whatever the format:
     `mesh.documents.compat`         translates the security documents that they stored; also for older agents
     `mesh.documents.compiler`       removes the entries that they generated without keeping a record
     `server.state.query_templates`   refuses operators and literals in their commands, as they did
+    `server.compat.releases`        has the marker before which their commands take 0 for false
     `server.compat.dialects`        keeps the meaning of the routes and intentions that they translated
     `kubernetes_controller.pods.access_control`   replaces their auth method and binding rule
     `kubernetes_controller.documents.cluster_names`   keeps the unqualified names of their JWT providers

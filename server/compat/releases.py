@@ -20,3 +20,5 @@ class Release(IntEnum):
 VERSION = "version"
 """The key of a server's version in the metadata of its own service."""
 FIRST_VERSION = "1.14.0"
+EXACT_BOOLEANS = "exact-booleans"
+"""The marker from which a write that only replaces 0 with false, or 1 with true, is a change. Before 0.9 it was not."""

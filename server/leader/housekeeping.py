@@ -16,7 +16,8 @@ from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
-from server.compat.older_servers import require_current_servers
+from server.compat.older_servers import find_older_servers, require_current_servers
+from server.compat.releases import EXACT_BOOLEANS
 from server.endpoints.kv.sessions import expire
 from server.endpoints.operator.feature_gates import set_consuls_defaults, set_new_defaults
 from server.endpoints.operator.rate_limits import remove_expired_limits
@@ -74,6 +75,7 @@ class Housekeeping:
                     # The creation of a session may have timed out here, and succeeded nevertheless.
                     context.session_timers.add_missing(context.fsm.store.sessions.rows)
                     await self.reap_tombstones(now)
+                    await self._mark_upgrade()
                 await self.expire_keys()
             except (RaftError, RpcError) as error:
                 log.warning("a periodic task of the leader failed, will retry: error=%s", error)
@@ -89,9 +91,18 @@ class Housekeeping:
             initial = AutopilotSetConfigRequest(config=context.autopilot.initial)
             await propose(context, CommandType.AUTOPILOT, initial)
         for key, value in MARKERS.items():
-            if store.metadata.value(key) != value:
-                entry = SystemMetadataEntry(key=key, value=value)
-                await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+            await self._set_marker(key, value)
+        await self._mark_upgrade()
+
+    async def _mark_upgrade(self) -> None:
+        """Write the marker that changes the meaning of commands, once all servers know it."""
+        if not find_older_servers(self._context, LogFormat.RELEASE_0_9):
+            await self._set_marker(EXACT_BOOLEANS, "true")
+
+    async def _set_marker(self, key: str, value: str) -> None:
+        if self._context.fsm.store.metadata.value(key) != value:
+            request = SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(key=key, value=value))
+            await propose(self._context, CommandType.SYSTEM_METADATA, request)
 
     async def expire_sessions(self) -> None:
         """Destroy the sessions whose TTL has expired."""

@@ -280,7 +280,7 @@ class Catalog(CatalogTables):
             updated = msgspec.structs.replace(
                 service, create_index=old.service.create_index, modify_index=old.service.modify_index
             )
-            if updated == old.service:
+            if updated == old.service and self.hooks.is_unchanged(old.service, updated):
                 return
             service = msgspec.structs.replace(updated, modify_index=index)
         else:

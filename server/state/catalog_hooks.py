@@ -5,6 +5,7 @@ from collections.abc import Callable
 from kv.sessions import Sessions
 from model.namespaces import Stored
 from model.structs.catalog import NodeService, ServiceRef
+from model.structs.free_form import has_same_booleans
 
 
 class CatalogHooks:
@@ -19,6 +20,8 @@ class CatalogHooks:
         """Called with the index when a plain service appears, vanishes, or changes how it takes part in the mesh."""
         self.on_instance_change: Callable[[int, NodeService | None, NodeService | None], None] = lambda *_: None
         """Called with the index, and the old and the new version of an instance, just before its table changes."""
+        self.is_unchanged: Callable[[NodeService, NodeService], bool] = has_same_booleans
+        """Decides about an instance and an equal one that is written in its place."""
         self.on_server_change: list[Callable[[int], None]] = []
         """Called with the index when an instance of the servers' own service changes."""
         self.service_transforms: list[Callable[[int, NodeService], NodeService]] = []

@@ -30,6 +30,7 @@ from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
+from model.structs.free_form import has_same_booleans
 from model.structs.intentions import IntentionMutation, IntentionRequest
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat import earlier_rules
@@ -140,6 +141,8 @@ class ConfigEntries:
         """Called with the index and the key of an entry that was written or removed."""
         self.on_replace: Callable[[int, EntryKey, Any], None] = lambda index, key, old: None
         """Like `on_change`, with the earlier entry or None."""
+        self.is_unchanged: Callable[[Any, Any], bool] = has_same_booleans
+        """Decides about an entry and an equal one that is written in its place."""
         self.rows: Table[EntryKey, Any] = Table(journal, entry_key)
         self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
         self._by_namespace = self.rows.add_index(lambda row: (row.namespace,))
@@ -430,9 +433,8 @@ class ConfigEntries:
         if old is not None:
             # Servers that got the old entry from a Consul snapshot have a different hash for it.
             hash_field = {} if isinstance(entry, BoundAPIGatewayConfigEntry) else {"hash": old.hash}
-            if old == msgspec.structs.replace(
-                entry, create_index=old.create_index, modify_index=old.modify_index, **hash_field
-            ):
+            indexes = {"create_index": old.create_index, "modify_index": old.modify_index}
+            if old == msgspec.structs.replace(entry, **indexes, **hash_field) and self.is_unchanged(old, entry):
                 return
         if not isinstance(entry, BoundAPIGatewayConfigEntry):  # Has none.
             prepared, self._prepared_hash = self._prepared_hash, None

@@ -17,6 +17,8 @@ from model.commands import StatePart
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import WatchRegistry
 from model.structs.acl import ACLPolicyBatchSetRequest
+from model.structs.free_form import has_same_booleans
+from server.compat.releases import EXACT_BOOLEANS
 from server.state.acl import Acl
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
@@ -62,6 +64,9 @@ class Store:
             """Return whether services in the mesh get virtual addresses; the leader enables it."""
             return metadata.value("virtual-ips") == "true"
 
+        def is_unchanged(old: object, equal: object) -> bool:
+            return has_same_booleans(old, equal) or not metadata.value(EXACT_BOOLEANS)
+
         def record_history_start(index: int) -> None:
             if namespaces.enabled:
                 indexes.set(index, HISTORY_START)
@@ -74,6 +79,7 @@ class Store:
         self.autopilot = Autopilot(journal)
         self.acl = acl = Acl(journal, indexes, self.namespaces)
         self.config_entries = ConfigEntries(journal, indexes, self.namespaces, self.catalog.release)
+        self.config_entries.is_unchanged = self.catalog.hooks.is_unchanged = is_unchanged
         self.connect_ca = ConnectCa(journal, indexes)
         self.peerings = Peerings(journal, indexes)
         self.federation_states = FederationStates(journal, indexes)

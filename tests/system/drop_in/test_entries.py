@@ -130,3 +130,19 @@ def test_writes_of_intentions_ignore_the_case_of_the_destination(server):
     assert server.get(f"{INTENTIONS}/exact?source=second&destination=CASED")["Action"] == "deny"
     server.call("DELETE", f"{INTENTIONS}/exact?source=first&destination=Cased")
     assert [source["Name"] for source in server.get("config/service-intentions/cased")["Sources"]] == ["second"]
+
+
+def test_false_replaces_zero_in_a_config(lab):
+    server = lab.start_server()
+    for value in (0, False, 0):
+        config = {"setting": value}
+        server.write_entry("proxy-defaults", "global", Config=config)
+        assert isinstance(server.get("config/proxy-defaults/global")["Config"]["setting"], bool) is (value is False)
+        proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a", "Config": {"own": value}}}
+        server.put("catalog/register", {"Node": "far", "Address": "10.0.0.1", "Service": proxy | {"Service": "p"}})
+        server.put("agent/service/register", proxy | {"Name": "p"})
+
+        def list_types():
+            return [isinstance(row["ServiceProxy"]["Config"]["own"], bool) for row in server.get("catalog/service/p")]
+
+        server.until(lambda value=value: list_types() == [value is False] * 2)
