@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from model.acl.authorizer import Access, Resource
-from model.acl.rules import Grants, Level, Rules
+from model.acl.rules import Grants, Level, Rules, merge_rules
 
 ACCESSES: dict[Resource, tuple[Access, ...]] = {
     **dict.fromkeys(("acl", "keyring", "operator", "mesh", "peering"), ("read", "write")),
@@ -110,6 +110,35 @@ class RuleEvaluator:
             return True
         level = grants.prefix.get("")
         return None if level is None else level >= needed
+
+
+class _LimitedEvaluator(RuleEvaluator):
+    """Evaluates rules that have `limits`: it also denies what would be denied if those were ordinary rules."""
+
+    def __init__(self, rules: Rules) -> None:
+        super().__init__(rules)
+        self._with_limits = RuleEvaluator(merge_rules((rules._replace(blocks={}), *rules.limits)))
+
+    def decide(self, resource: Resource, access: Access, name: str = "") -> bool | None:
+        return _limit(super().decide(resource, access, name), self._with_limits.decide(resource, access, name))
+
+    def decide_all(self, resource: Resource, access: Access) -> bool | None:
+        return _limit(super().decide_all(resource, access), self._with_limits.decide_all(resource, access))
+
+    def decide_any(self, resource: Resource, access: Access) -> bool | None:
+        return _limit(super().decide_any(resource, access), self._with_limits.decide_any(resource, access))
+
+    def decide_prefix(self, prefix: str, needed: Level) -> bool | None:
+        return _limit(super().decide_prefix(prefix, needed), self._with_limits.decide_prefix(prefix, needed))
+
+
+def _limit(decision: bool | None, with_limits: bool | None) -> bool | None:
+    return False if with_limits is False else decision
+
+
+def create_evaluator(rules: Rules) -> RuleEvaluator:
+    """Return the evaluator for rules, with their limits if they have any."""
+    return _LimitedEvaluator(rules) if rules.limits else RuleEvaluator(rules)
 
 
 def _fold_unwritable(grants: Grants) -> Grants:

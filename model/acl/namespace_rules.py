@@ -118,4 +118,5 @@ def _confine(rules: Rules) -> Rules:
     named["node"] = Grants(
         *({name: min(level, Level.READ) for name, level in part.items()} for part in rules.named["node"])
     )
-    return Rules(named, {name: level for name, level in rules.cluster.items() if name == "acl"}, {}, rules.yielding)
+    cluster = {name: level for name, level in rules.cluster.items() if name == "acl"}
+    return Rules(named, cluster, {}, rules.yielding, rules.limits)

@@ -94,17 +94,21 @@ class Rules(NamedTuple):
     those of `CLUSTER_RESOURCES` that are granted or denied. `blocks` has the rules for namespaces; in these, the
     block's own `policy` is in `cluster` as "namespace". `yielding` has the grants in `named` whose level is written
     with capitals: as in Consul, any other rule for the same name replaces them.
+
+    `limits` are rules that either Consul or earlier releases ignore. They grant nothing, but what would be refused
+    with them is refused, so that neither a migration nor an upgrade opens access.
     """
 
     named: dict[str, Grants]
     cluster: dict[str, Level]
     blocks: "dict[Block, Rules]"
     yielding: set[RuleKey]
+    limits: "list[Rules]"
 
 
 def empty_rules() -> Rules:
     """Return empty rules."""
-    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {}, {}, set())
+    return Rules({kind: Grants({}, {}) for kind in (*NAMED_RESOURCES, "intention")}, {}, {}, set(), [])
 
 
 def parse_rules(text: str, with_namespaces: bool = False) -> Rules:
@@ -128,22 +132,60 @@ def _parse(text: str, with_namespaces: bool, default_allow: bool = False) -> tup
     """Return the valid rules of a text, and the errors of the others. Raises RulesError when it cannot be
     parsed.
     """
-    rules = empty_rules()
     problems: list[RulesError] = []
     if not text.strip():
-        return rules, problems
+        return empty_rules(), problems
     if len(text) > _PLAIN_THRESHOLD and (plain := _parse_plain(text)) is not None:
         return plain, problems
     try:
         parsed = parse_hcl(text, lenient=True)  # Stored policies keep their meaning.
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
-    by_name = _fold_keys(parsed)
+    rules = _parse_document(parsed, with_namespaces, default_allow, problems)
+    if "null" in text or _keep_last_spellings(parsed) != parsed:
+        as_in_consul = _keep_last_spellings(parse_hcl(text, lenient=True, in_order=True))
+        _lower_levels(rules, _parse_document(as_in_consul, with_namespaces, default_allow, []))
+    return rules, problems
+
+
+def _parse_document(
+    document: dict[str, Any], with_namespaces: bool, default_allow: bool, problems: list[RulesError]
+) -> Rules:
+    rules, by_name = empty_rules(), _fold_keys(document)
     _parse_resources(rules, by_name, problems, default_allow)
     if with_namespaces:
         _parse_namespaces(rules, by_name, problems)
         _parse_partitions(rules, by_name, problems)
-    return rules, problems
+    return rules
+
+
+def _keep_last_spellings(node: Any) -> Any:
+    """Return a document with only the last spelling of each key that has a plain value."""
+    if isinstance(node, list):
+        return list(map(_keep_last_spellings, node))
+    if not isinstance(node, dict):
+        return node
+    last = {key.casefold(): key for key, value in node.items() if not isinstance(value, dict | list)}
+    return {
+        key: _keep_last_spellings(value)
+        for key, value in node.items()
+        if isinstance(value, dict | list) or last[key.casefold()] == key
+    }
+
+
+def _lower_levels(rules: Rules, other: Rules) -> None:
+    """Let rules grant no more than another reading of their text, in which other values of repeated keys count."""
+    for key, level in _named_grants(other):
+        grants = rules.named[key.resource].prefix if key.is_prefix else rules.named[key.resource].exact
+        if key.name in grants:
+            grants[key.name] = min(level, grants[key.name])
+    for name, level in list(rules.cluster.items()):
+        if name in other.cluster:
+            rules.cluster[name] = min(level, other.cluster[name])
+        elif level is not Level.DENY:
+            rules.limits.append(empty_rules()._replace(cluster={name: rules.cluster.pop(name)}))
+    for block in rules.blocks.keys() & other.blocks.keys():
+        _lower_levels(rules.blocks[block], other.blocks[block])
 
 
 def _fold_keys(body: dict[str, Any]) -> dict[str, list[Any]]:
@@ -175,7 +217,7 @@ def _parse_resources(
                 with _collect_errors(problems):
                     _parse_named_rule(ineffective if label is None else rules, kind, suffix, label or "", body)
                 if label is None:
-                    _parse_merged_denials(rules, kind, suffix, body)
+                    _parse_merged_rules(rules, kind, suffix, body)
     for name, level in ineffective.cluster.items():
         if _restricts(level, default_allow and name != "acl"):  # The default policy never allows "acl".
             _add_grant(rules.cluster, name, level)
@@ -184,10 +226,10 @@ def _parse_resources(
             _add_named_grant(rules, key, level, yields=level is not Level.DENY)
 
 
-def _parse_merged_denials(rules: Rules, kind: Resource, suffix: str, body: dict[str, Any]) -> None:
-    """Add the denials of the labelled blocks that follow one without a label, which HCL merges into its body.
+def _parse_merged_rules(rules: Rules, kind: Resource, suffix: str, body: dict[str, Any]) -> None:
+    """Add the labelled blocks that follow one without a label, which HCL merges into its body.
 
-    Their grants stay without effect, because stored policies must not gain permissions.
+    Their grants are only limits, because stored policies must not gain permissions.
     """
     blocks = {label: value for label, value in body.items() if isinstance(value, dict | list)}
     merged = empty_rules()
@@ -197,6 +239,8 @@ def _parse_merged_denials(rules: Rules, kind: Resource, suffix: str, body: dict[
     for key, level in _named_grants(merged):
         if level is Level.DENY:
             _add_named_grant(rules, key, level, yields=False)
+    if any(level is not Level.DENY for _, level in _named_grants(merged)):
+        rules.limits.append(merged)
 
 
 def _restricts(level: Level, default_allow: bool) -> bool:
@@ -394,6 +438,7 @@ def merge_rules(rule_sets: Iterable[Rules]) -> Rules:
 
 
 def _add_rules(merged: Rules, rules: Rules) -> None:
+    merged.limits.extend(rules.limits)
     for name, level in rules.cluster.items():
         _add_grant(merged.cluster, name, level)
     if rules.yielding or merged.yielding:

@@ -17,6 +17,7 @@ Size and depth are bounded. Every error is an `HclError` that names the line and
 import math
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
 from model.budget import charge
@@ -51,31 +52,35 @@ MAX_DIGITS = 100
 """Maximum digits of an integer; longer ones are not even computed."""
 
 
-def parse_hcl(text: str, lenient: bool = False) -> dict[str, Any]:
-    """Parse HCL 1, or JSON if the text begins with a brace; `lenient` is that of `parse_json_text`. Raises HclError."""
+def parse_hcl(text: str, lenient: bool = False, in_order: bool = False) -> dict[str, Any]:
+    """Parse HCL 1, or JSON if the text begins with a brace; `lenient` is that of `parse_json_text`. Raises HclError.
+
+    With `in_order`, a repeated key of a plain value stands where it was last written, and `null` is such a value.
+    """
     if len(text) > MAX_HCL:
         raise HclError(f"the text has {len(text)} characters; the limit is {MAX_HCL}")
     charge(len(text) / 10)
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     if text.lstrip()[:1] == "{":
-        return _parse_json(text, lenient)
-    return _Parser(text).parse()
+        return _parse_json(text, lenient, in_order)
+    return _Parser(text, in_order).parse()
 
 
-def _parse_json(text: str, lenient: bool) -> dict[str, Any]:
+def _parse_json(text: str, lenient: bool, in_order: bool) -> dict[str, Any]:
+    merge_pairs = partial(_merge_pairs, in_order=in_order)
     try:
-        return parse_json_text(text, _merge_pairs, lenient)
+        return parse_json_text(text, merge_pairs, lenient)
     except HclError:
         cleaned = _COMMAS.sub(r"\1\2", text)
         if cleaned == text:
             raise
-    return parse_json_text(cleaned, _merge_pairs, lenient)
+    return parse_json_text(cleaned, merge_pairs, lenient)
 
 
-def _merge_pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _merge_pairs(pairs: list[tuple[str, Any]], in_order: bool) -> dict[str, Any]:
     body: dict[str, Any] = {}
     for key, value in pairs:
-        _merge_value(body, [key], value)
+        _merge_value(body, [key], value, in_order)
     return body
 
 
@@ -243,8 +248,9 @@ def _parse_heredoc(text: str, start: int, opening: re.Match[str]) -> tuple[str, 
 class _Parser:
     """A recursive-descent parser, limited to `MAX_DEPTH` levels."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, in_order: bool) -> None:
         self._text = text
+        self._in_order = in_order
         self._tokens = _tokenize(text)
         self._next = next(self._tokens)
 
@@ -289,7 +295,7 @@ class _Parser:
             value = self._parse_value(depth + len(labels))
         else:
             self._fail_expected("'{' after the labels" if labels else f"'=' or '{{' after the key {key!r}")
-        _merge_value(body, [key, *labels], value)
+        _merge_value(body, [key, *labels], value, self._in_order)
 
     def _parse_value(self, depth: int) -> Any:
         token = self._next
@@ -319,18 +325,21 @@ class _Parser:
         return items
 
 
-def _merge_value(body: dict[str, Any], path: list[str], value: Any) -> None:
+def _merge_value(body: dict[str, Any], path: list[str], value: Any, in_order: bool) -> None:
     """Merge a value into whatever is already stored under its key and labels."""
     key, *labels = path
     existing = body.get(key)
     if labels and isinstance(existing, dict):
-        _merge_value(existing, labels, value)
+        _merge_value(existing, labels, value, in_order)
         return
     for label in reversed(labels):
         value = {label: value}
+    is_plain = not (isinstance(existing, dict | list) or isinstance(value, dict | list))
+    if in_order and is_plain:
+        body.pop(key, None)
     if value is None:
         body.setdefault(key, None)
-    elif existing is None or not (isinstance(existing, dict | list) or isinstance(value, dict | list)):
+    elif existing is None or is_plain:
         body[key] = value
     else:
         # Values of other types are preserved, too: validation later rejects them by name.

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from model.acl.authorizer import Access, Resource
-from model.acl.decisions import ACCESSES, RuleEvaluator
+from model.acl.decisions import ACCESSES, RuleEvaluator, create_evaluator
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.namespace_rules import NAMESPACED_RESOURCES
 from model.acl.rules import DEFAULT_BLOCK, NAMED_RESOURCES, Level, Rules, merge_rules
@@ -44,9 +44,9 @@ class _Layer:
     def __init__(self, rules: Rules) -> None:
         blocks = dict(rules.blocks)
         blocks[DEFAULT_BLOCK] = merge_rules((rules, blocks[DEFAULT_BLOCK])) if DEFAULT_BLOCK in blocks else rules
-        self.exact = {block.label: RuleEvaluator(inner) for block, inner in blocks.items() if not block.is_prefix}
+        self.exact = {block.label: create_evaluator(inner) for block, inner in blocks.items() if not block.is_prefix}
         prefixes = sorted((block for block in blocks if block.is_prefix), key=lambda block: -len(block.label))
-        self.prefixes = {block.label: RuleEvaluator(blocks[block]) for block in prefixes}
+        self.prefixes = {block.label: create_evaluator(blocks[block]) for block in prefixes}
 
     def chain(self, names: tuple[str, ...], prefixes_of: tuple[str, ...]) -> Chain:
         """Return the blocks with these spelled `names`, and then those with a prefix of any of `prefixes_of`."""

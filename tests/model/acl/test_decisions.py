@@ -5,8 +5,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from model.acl.authorizer import Access, Resource
-from model.acl.decisions import ACCESSES, RuleEvaluator
-from model.acl.rules import empty_rules, parse_rules
+from model.acl.decisions import ACCESSES, RuleEvaluator, create_evaluator
+from model.acl.rules import empty_rules, merge_rules, parse_rules
 from tests.support.sampling import sample_size
 
 
@@ -134,3 +134,13 @@ def test_adding_a_denial_never_grants_more(data: st.DataObject) -> None:
     for access in ACCESSES["key"]:
         if decide(with_denial, "key", access, name) is True:
             assert decide(rules, "key", access, name) is True
+
+
+def test_limits_narrow_every_kind_of_decision_and_grant_nothing() -> None:
+    limit = parse_rules('key_prefix { policy = "read" }\nkey_prefix "a/" { policy = "read" }')
+    limited = create_evaluator(merge_rules([parse_rules('key_prefix "" { policy = "write" }'), limit]))
+    assert [limited.decide("key", "write", name) for name in ("a/1", "b")] == [False, True]
+    assert [limited.decide("key", "write-prefix", name) for name in ("", "b")] == [False, True]
+    assert [limited.decide_all("key", access) for access in ("write", "read")] == [False, True]
+    assert create_evaluator(limit).decide("key", "read", "a/1") is None
+    assert create_evaluator(limit).decide_any("key", "read") is None

@@ -192,6 +192,36 @@ def test_a_grant_has_no_effect_after_a_rule_without_a_name(server):
     assert not allows(server, ['node { policy = "read" }\nnode "a" { policy = "write" }'], "node", "write")
 
 
+@pytest.mark.parametrize("kind", ["key", "key_prefix"])
+def test_a_grant_after_a_rule_without_a_name_narrows_a_broader_one(server, kind):
+    narrow = f'{kind} {{ policy = "read" }}\n{kind} "a" {{ policy = "read" }}'
+    policies = ['key_prefix "" { policy = "write" }', narrow]
+    assert [allows(server, policies, "key", access) for access in ("read", "write")] == [True, False]
+    assert allows(server, [*policies, f'{kind} "a" {{ policy = "write" }}'], "key", "write")
+
+
+@pytest.mark.parametrize(
+    ("rules", "resource", "is_allowed"),
+    [
+        ('key "a" { policy = "read" Policy = "write" }', "key", True),
+        ('key "a" { policy = "read" Policy = "write" policy = "read" }', "key", False),
+        ('operator = "read" Operator = "write" operator = "read"', "operator", False),
+        ('operator = "write" Operator = ""', "operator", False),
+        ('{"operator": "write", "operator": null}', "operator", False),
+        ('{"operator": null, "operator": "write"}', "operator", True),
+        ('{"service": {"a": {"policy": "read", "intentions": "write", "intentions": null}}}', "intention", False),
+    ],
+)
+def test_a_repeated_key_grants_no_more_than_its_last_value(server, rules, resource, is_allowed):
+    assert allows(server, [rules], resource, "write") is is_allowed
+
+
+@pytest.mark.usefixtures("lictor_only")
+def test_a_repeated_key_grants_no_more_than_before_an_upgrade(server):
+    assert not allows(server, ['key "a" { policy = "write" Policy = "read" policy = "write" }'], "key", "write")
+    assert not allows(server, ['{"operator": "write", "mesh": "read", "mesh": null}'], "mesh", "write")
+
+
 def test_tokens_and_roles_are_found_by_a_deleted_policy(server):
     policy = server.put("acl/policy", {"Name": "gone"})["ID"]
     token = server.put("acl/token", {"Policies": [{"ID": policy}]})
