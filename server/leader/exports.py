@@ -179,10 +179,12 @@ def _offer_requests(
     """Describe a relayed service. Its further ports stay as in `direct`.
 
     Callers accept only the gateway, or they would keep the connections that it passed on before it got the routes.
+    With further ports, they must accept the service too; then a changed list of identities ends those connections.
     """
     meta = PeeringServiceMeta(protocol=chain.protocol, sni=[sni], spiffe_id=[gateway.uri])
     if direct is not None and len(direct.meta.ports or ()) > 1:
-        meta = msgspec.structs.replace(meta, ports=direct.meta.ports, spiffe_id=direct.meta.spiffe_id)
+        identities = [*(direct.meta.spiffe_id or ()), f"{gateway.uri}/routes"]  # No certificate has the last one.
+        meta = msgspec.structs.replace(meta, ports=direct.meta.ports, spiffe_id=identities)
     statuses = set[str]()
     for target in find_relay_targets(chain, effective_exports(store, watch)[0]):
         service = target.service_ref

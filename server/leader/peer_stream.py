@@ -143,7 +143,9 @@ class PeerStream:
         """Whether the peer has ended the peering; the call may close before `run` gets to that message."""
         self._is_paused = False
         self._has_namespaces = context.fsm.store.namespaces.enabled
-        self._has_full_exports = is_enabled(context.fsm.store, FULL_EXPORTS)
+        self._bundle: PeeringTrustBundle | None = None
+        """The last valid roots that the peer has sent, whether or not they are trusted."""
+        self._trusting = asyncio.Lock()
         self._peer_has_namespaces = bool(peering.remote.partition)
         """Only Consul Enterprise reports a partition; lictor says so when it subscribes."""
         self._refused: set[str] = set()
@@ -233,7 +235,7 @@ class PeerStream:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._keep_alive())
-                tasks.create_task(self._await_features())
+                tasks.create_task(self._follow_features())
                 tasks.create_task(self._import())
                 tasks.create_task(self._export_roots())
                 tasks.create_task(self._export_addresses())
@@ -255,15 +257,18 @@ class PeerStream:
                 raise CallError(Code.DEADLINE_EXCEEDED, "the peer is silent")
             self.send(PeerMessage(heartbeat=Nothing()))
 
-    async def _await_features(self) -> None:
-        """End the stream when namespaces or full exports are switched, so that both sides send everything again."""
+    async def _follow_features(self) -> None:
+        """Judge the peer's roots again when full exports are switched; end the stream when namespaces are."""
+        has_full_exports = is_enabled(self._context.fsm.store, FULL_EXPORTS)
         while True:
             store, watch = self._context.fsm.store, Watch()
             store.namespaces.get("", watch)
             if store.namespaces.enabled != self._has_namespaces:
                 raise CallError(Code.ABORTED, "the stream starts again, because namespaces have been switched")
-            if is_enabled(store, FULL_EXPORTS, watch) != self._has_full_exports:
-                raise CallError(Code.ABORTED, f"the stream starts again, because {FULL_EXPORTS} has been switched")
+            if is_enabled(store, FULL_EXPORTS, watch) != has_full_exports:
+                has_full_exports = not has_full_exports
+                await self._trust_roots()
+                continue  # Time has passed since the read.
             await watch.wait(store.watches, MAX_WATCH)
 
     # Exports
@@ -490,12 +495,7 @@ class PeerStream:
             raise InvalidExport(f"{len(invalid)} of {len(rows)} instances are left out: {invalid[0]}")
 
     async def _import_roots(self, bundle: PeeringTrustBundle) -> None:
-        """Trust a peer's CAs for its own trust domain.
-
-        The datacenters of a federation share their domain and their roots. If the domain is ours or another peer's and
-        the roots are not, the peering shows services, but none of the peer's certificates is trusted: they could
-        impersonate any service of the other cluster.
-        """
+        """Validate and store a peer's CAs. Raises InvalidExport."""
         if len(bundle.root_pems or ()) > MAX_ROOTS:
             raise InvalidExport(f"a peer has more than {MAX_ROOTS} roots")
         if not _TRUST_DOMAIN.fullmatch(bundle.trust_domain):
@@ -508,26 +508,34 @@ class PeerStream:
         row = self._context.fsm.store.peerings.rows.get(self._peering.id)
         if row is not None and row.peer_id and roots and set(roots) != set(row.peer_ca_pems or ()):
             await change_peering(self._context, row, peer_ca_pems=roots)  # Those of its token may have been retired.
-        stored_bundle = self._context.fsm.store.peerings.bundles.get(self._peering.name)
-        if owner := self._find_other_owner(bundle.trust_domain, roots):
-            log.warning(
-                "peer %s has the trust domain of %s (%s): its services are listed, but the mesh cannot call them or be "
-                "called by them; give one cluster another connect.ca_config.cluster_id",
-                self._peering.name,
-                owner,
-                bundle.trust_domain,
-            )
-            if stored_bundle is not None and stored_bundle.root_pems:  # They are of the cluster that had this name.
-                emptied = PeeringTrustBundle(trust_domain=stored_bundle.trust_domain, peer_name=self._peering.name)
-                await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, emptied)
-            return
-        new_bundle = PeeringTrustBundle(trust_domain=bundle.trust_domain, peer_name=self._peering.name, root_pems=roots)
-        if stored_bundle is not None and (stored_bundle.trust_domain, stored_bundle.root_pems) == (
-            new_bundle.trust_domain,
-            roots,
-        ):
-            return  # Each stream sends it again, and a write wakes all proxies.
-        await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, new_bundle)
+        self._bundle = PeeringTrustBundle(
+            trust_domain=bundle.trust_domain, peer_name=self._peering.name, root_pems=roots
+        )
+        await self._trust_roots()
+
+    async def _trust_roots(self) -> None:
+        """Trust the peer's CAs for its own trust domain.
+
+        The datacenters of a federation share their domain and their roots. If the domain is ours or another peer's and
+        the roots are not, the peering shows services, but none of the peer's certificates is trusted: they could
+        impersonate any service of the other cluster.
+        """
+        async with self._trusting:
+            if (bundle := self._bundle) is None:
+                return
+            stored = self._context.fsm.store.peerings.bundles.get(self._peering.name)
+            if owner := self._find_other_owner(bundle.trust_domain, bundle.root_pems or []):
+                log.warning(
+                    "peer %s has the trust domain of %s (%s): its services are listed, but the mesh cannot call them "
+                    "or be called by them; give one cluster another connect.ca_config.cluster_id",
+                    *(self._peering.name, owner, bundle.trust_domain),
+                )
+                if stored is not None and stored.root_pems:  # They are of the cluster that had this name.
+                    emptied = PeeringTrustBundle(trust_domain=stored.trust_domain, peer_name=self._peering.name)
+                    await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, emptied)
+            elif stored is None or (stored.trust_domain, stored.root_pems) != (bundle.trust_domain, bundle.root_pems):
+                # Each stream sends it again, and a write wakes all proxies.
+                await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, bundle)
 
     def _find_other_owner(self, trust_domain: str, roots: list[str]) -> str:
         """Describe a cluster that has this trust domain and cannot share it with the peer; "" if there is none."""
@@ -536,7 +544,7 @@ class PeerStream:
         if earlier is not None and earlier.trust_domain == trust_domain:
             return ""  # Readers of the bundles decide whom to trust.
         # The oldest bundle of a domain takes precedence, so a peer must not move its own into another's domain.
-        may_share = self._has_full_exports and earlier is None
+        may_share = is_enabled(store, FULL_EXPORTS) and earlier is None
         own_roots = [root.root_cert for root in store.connect_ca.list_roots()[0]]
         own = PeeringTrustBundle(trust_domain=self._context.ca.trust_domain, root_pems=own_roots)
         for other in (own, *store.peerings.all_bundles()[0]):

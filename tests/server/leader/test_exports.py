@@ -142,6 +142,24 @@ async def test_named_ports_are_exported_while_their_feature_gate_is_on() -> None
     assert ports() == []
 
 
+async def test_a_first_router_changes_the_identities_of_a_service_with_further_ports() -> None:
+    """Callers then replace their pooled connections, which lead past the router and are refused."""
+    server = await exporter()
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
+    await put(server, Kind="service-defaults", Name="web", Protocol="http")
+    ports = [{"Name": "main", "Port": 80, "Default": True}, {"Name": "metrics", "Port": 9090}]
+    proxy = {"DestinationServiceName": "web", "LocalServicePorts": ports}
+    service = {"ID": "web-proxy", "Service": "web-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": proxy}
+    await server.call_wire("Catalog.Register", {"Node": "n", "Address": "10.0.0.9", "Service": service})
+
+    def list_identities() -> set[str]:
+        return set(exported(server)["web" + PROXY_SUFFIX][0].service.connect.peer_meta.spiffe_id)
+
+    direct = list_identities()
+    await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/a"}}}])
+    assert list_identities() > direct
+
+
 async def test_gateways_are_as_healthy_as_the_best_proxy_behind_them() -> None:
     server = await exporter()
     failing = HealthCheck(node="n", check_id="web-proxy", service_id="web-proxy", status="critical")

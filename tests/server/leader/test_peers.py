@@ -181,3 +181,19 @@ async def test_peers_of_one_trust_domain_get_only_their_common_roots() -> None:
 
     await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=False)
     assert await list_roots("web") == {"east": [shared, newer], "north": [other]}
+
+
+async def test_full_exports_trust_a_peer_of_the_own_domain_without_a_new_stream() -> None:
+    server = await create_server(row := Peering(id="1", name="sibling"))
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=False)
+    roots = [server.store.connect_ca.list_roots()[0][0].root_cert]
+    stream = PeerStream(server, row, mock.Mock())
+    async with Tasks() as tasks:
+        running = tasks.start(stream.run())
+        bundle = PeeringTrustBundle(trust_domain=server.ca.trust_domain, root_pems=roots)
+        assert await stream._import_or_problem(BUNDLE, "roots", encode(bundle)) is None
+        await asyncio.sleep(0.01)
+        assert server.store.peerings.bundles.get("sibling") is None
+        await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
+        await until_async(lambda: server.store.peerings.bundles.get("sibling"))
+        assert not running.done()
