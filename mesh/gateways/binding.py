@@ -57,7 +57,7 @@ def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
     written: list[Any] = []
     bound_routes: BoundRoutes = {}
     for route in routes:
-        conditions = [_accepted_condition(route, lookup)]
+        conditions = [accepted_condition(route, lookup)]
         for parent in route.parents or ():
             conditions += _bind_route(route, parent, gateways, bound_routes, conditions[0].status == "True")
         if isinstance(route, HTTPRouteConfigEntry) and (text := _missing_providers(route.rules or (), lookup)):
@@ -110,7 +110,7 @@ def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None
     return f"JWT providers not found: {', '.join(missing)}" if missing else ""
 
 
-def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
+def accepted_condition(route: Route, lookup: Lookup) -> Condition:
     """Return the condition that reports whether a route leads to a service that supports its protocol."""
     services = target_ports(route, needs_protocol=True)
     if not target_ports(route) and not has_local_responses(route):

@@ -14,12 +14,14 @@ import msgpack
 
 from agent.cli.client import create_client
 from agent.cli.commands.migrate import return_findings
+from agent.cli.commands.migrate.entry_findings import check_calls
 from agent.cli.commands.migrate.findings import (
     DIFFERS,
     ENTERPRISE_ADVICE,
     MUST,
     UNKNOWN,
     Finding,
+    allows_by_default,
     check_agent,
     check_auth_methods,
     check_ca,
@@ -193,8 +195,16 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
     consul_info["Servers"] = sum((member.get("Tags") or {}).get("role") == "consul" for member in members)
     findings += check_members(members)
     check_path("/v1/connect/ca/configuration", check_ca, _UNSUPPORTED_STATUSES)
+    entries: list[dict[str, Any]] = []
+
+    def check_entries(rows: list[dict[str, Any]]) -> list[Finding]:
+        entries.extend(rows)
+        return [finding for row in rows for finding in check_entry(row)]
+
     for kind in CONFIG_ENTRY_KINDS:
-        check_path(f"/v1/config/{kind}", _for_each(check_entry), (400, *_UNSUPPORTED_STATUSES))
+        check_path(f"/v1/config/{kind}", check_entries, (400, *_UNSUPPORTED_STATUSES))
+    if not release:  # Otherwise they may have been written for lictor.
+        findings += check_calls(entries, allows_by_default(agent_info))
     check_path("/v1/acl/auth-methods", check_auth_methods, (401,))
     policy_rows: list[dict[str, Any]] = []
 
@@ -207,10 +217,6 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
         check_path(f"/v1/acl/policy/{policy['ID']}", check_policy)
     check_path("/v1/agent/checks", lambda checks: check_health_checks(checks.values() if checks else ()))
     return findings
-
-
-def _for_each(check_row: Callable[[Any], Iterable[Finding]]) -> Callable[[Any], list[Finding]]:
-    return lambda rows: [finding for row in rows for finding in check_row(row)]
 
 
 def _check_files(names: list[str], config_format: str) -> list[Finding]:

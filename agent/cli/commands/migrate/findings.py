@@ -79,13 +79,17 @@ def check_ca(configuration: dict[str, Any]) -> Iterator[Finding]:
         yield Finding(MUST, "connect.ca_config.auth_method", text, advice)
 
 
+def read_entry(raw: dict[str, Any]) -> Any:
+    """Return a configuration entry as lictor would store it. Raises WeakError and RpcError."""
+    fields = {key: value for key, value in raw.items() if key not in ("CreateIndex", "ModifyIndex")}
+    return normalize_entry(parse_entry(fields))
+
+
 def check_entry(raw: dict[str, Any]) -> Iterator[Finding]:
     """Check whether lictor accepts a configuration entry."""
     subject = f"{raw.get('Kind', '')}/{raw.get('Name', '')}"
     try:
-        normalize_entry(
-            parse_entry({key: value for key, value in raw.items() if key not in ("CreateIndex", "ModifyIndex")})
-        )
+        read_entry(raw)
     except (WeakError, RpcError) as error:
         yield Finding(MUST, subject, f"lictor would refuse this configuration entry: {error}", "Change or remove it.")
     for extension in raw.get("EnvoyExtensions") or ():
@@ -108,11 +112,22 @@ def check_auth_methods(methods: Iterable[dict[str, Any]]) -> Iterator[Finding]:
 
 def check_policy(policy: dict[str, Any]) -> Iterator[Finding]:
     """Check `/v1/acl/policy/ID`: invalid rules make all requests with the policy's tokens fail."""
+    subject = f"policy {policy.get('Name', '')}"
     try:
-        parse_stored_rules(str(policy.get("Rules") or ""))
+        rules = parse_stored_rules(str(policy.get("Rules") or ""))
     except RulesError as error:
-        advice = "Correct its rules; until then, requests with its tokens fail."
-        yield Finding(MUST, f"policy {policy.get('Name', '')}", str(error), advice)
+        yield Finding(MUST, subject, str(error), "Correct its rules; until then, requests with its tokens fail.")
+        return
+    if any(grants.exact or grants.prefix for limit in rules.limits for grants in limit.named.values()):
+        text = "the rules after one without a name grant nothing in lictor"
+        yield Finding(MUST, subject, text, "Remove the rule without a name.")
+
+
+def allows_by_default(agent_info: dict[str, Any]) -> bool:
+    """Return whether `/v1/agent/self` leaves it possible that calls without an intention are allowed."""
+    settings = agent_info.get("DebugConfig") or {}
+    policy = (settings.get("ACLResolverSettings") or {}).get("ACLDefaultPolicy")
+    return not settings.get("ACLsEnabled") or policy != "deny"
 
 
 def check_health_checks(checks: Iterable[dict[str, Any]]) -> Iterator[Finding]:
