@@ -169,7 +169,7 @@ class Agent:
             if config.central_config
             else None
         )
-        self.leafs = LeafCertificates(self.delegate, config.datacenter, find_account=self.access.find_account)
+        self.leafs = LeafCertificates(self.delegate, config.datacenter, resolve_token=self.access.authorizer)
         # Proxies of other nodes are authorized where they are served, so servers need no token of their own here.
         registry_caller = (
             TokenCaller(server, lambda: server.management_secret) if server is not None else self.agent_caller

@@ -21,7 +21,7 @@ from mesh.snapshot.dependencies import (
     PluginModule,
 )
 from mesh.snapshot.proxy_agents import AgentsOfNodes
-from model.errors import AccessDenied
+from model.errors import AccessDenied, PermissionDenied
 from model.structs.base import Query
 from rpc.caller import Caller
 from rpc.long_poll import LongPoll, PollSettings
@@ -106,6 +106,10 @@ class _DependencyPoll(LongPoll[Any]):
     def _fail(self, error: Exception) -> None:
         if type(self._dependency) is IntentionUpstreams and self.version and isinstance(error, AccessDenied):
             self._notify()  # Its proxies must not go on with the replies to other tokens.
+        is_gateways = isinstance(self._dependency, Identity) and self._dependency.is_gateway
+        if is_gateways and self.answer is not None and isinstance(error, PermissionDenied):
+            self.answer, self.version = None, self.version + 1  # No other check ends the use of this identity.
+            self._notify()
 
     def close(self) -> None:
         if isinstance(self._dependency, PluginModule) and not self._is_closed:

@@ -77,10 +77,6 @@ class TokenAccess:
         """Cancel the reads of tokens that are in flight."""
         await self._remote.close()
 
-    async def find_account(self, secret: str) -> str:
-        """Return the Kubernetes service account of a token; "" if it has none. Raises RpcError."""
-        return (await self.authorizer(secret)).account
-
     async def authorizer(self, secret: str) -> Authorizer:
         """Return the permissions of a token. Raises RpcError when there is no token with this secret."""
         if not self._settings.enabled:

@@ -16,8 +16,9 @@ import msgspec
 from agent.security.server_clock import BACKDATING, POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
 from mesh.naming import GatewayIdentity, Identity, ServiceIdentity, token_account_uri
+from model.acl.authorizer import ALLOW_ALL, Authorizer
 from model.codec.wire import Wire
-from model.errors import AccessDenied, RpcError, TooManySignatures
+from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, RpcError, TooManySignatures
 from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
 from model.namespaces import Stored, qualified, spelled, stored
@@ -34,6 +35,8 @@ ROOTS_IDLE_TIMEOUT = 3600.0
 """Seconds for which the roots are followed after the last request, and then while a certificate is valid."""
 RETRY_INTERVAL = 5.0
 """Seconds until the next attempt while a certificate that could not be renewed is still valid."""
+GATEWAY_CHECK_INTERVAL = 10.0
+"""Seconds between two checks that a mesh gateway's token may still have the identity of gateways."""
 MAX_STARTING, RATE_LIMIT_PAUSES = 8, (0.25, 0.25, 0.5, 1.0)
 """The proxies that ask for their first certificate at a time, and the seconds between their attempts."""
 
@@ -68,8 +71,8 @@ def find_signer(roots: IndexedCARoots) -> Signer:
     return Signer(roots.active_root_id, next(keys, ""))
 
 
-async def _no_account(token: str) -> str:
-    return ""
+async def _allow_all(token: str) -> Authorizer:
+    return ALLOW_ALL
 
 
 class LeafCertificates:
@@ -80,10 +83,10 @@ class LeafCertificates:
         caller: Caller,
         datacenter: str,
         clock: Callable[[], float] = time.time,
-        find_account: Callable[[str], Awaitable[str]] = _no_account,
+        resolve_token: Callable[[str], Awaitable[Authorizer]] = _allow_all,
     ) -> None:
-        """`find_account` returns the service account of a token, or raises RpcError."""
-        self._find_account = find_account
+        """`resolve_token` returns the permissions and the service account of a token, or raises RpcError."""
+        self._resolve_token = resolve_token
         self._caller = caller
         self._datacenter = datacenter
         self._clock = ServerClock(clock)
@@ -212,10 +215,12 @@ class LeafCertificates:
         """
         assert isinstance(args, LeafRequest)
         wait = args.max_query_time / SECOND if args.min_query_index else 0.0
-        account = await self._find_account(args.token)
-        key = _Key(args.service, stored(args.namespace), tuple(args.dns_names or ()), account)
+        authorizer = await self._resolve_token(args.token)
+        key = _Key(args.service, stored(args.namespace), tuple(args.dns_names or ()), authorizer.account)
         if args.is_gateway:
-            key = key._replace(gateway_token=args.token)
+            key, wait = key._replace(gateway_token=args.token), min(wait, GATEWAY_CHECK_INTERVAL)
+            if authorizer.accessor != UNRESOLVED_ACCESSOR:  # An outage takes nothing away.
+                authorizer.require("mesh", "write")
         if key not in self._certificates:
             await self._get_in_turn(partial(self._get, key, args.token))
         certificate = await self._wait_for_change(key, args.token, args.min_query_index, wait)

@@ -12,10 +12,12 @@ from agent.security.leaf_certificates import LeafCertificates
 from agent.security.server_clock import RECHECK_INTERVAL, RENEW_AT, ServerClock
 from mesh.identity import certificates
 from mesh.naming import token_account_uri
-from model.errors import PermissionDenied, RpcError, TooManySignatures
+from model.acl.rules import empty_rules
+from model.errors import UNRESOLVED_ACCESSOR, PermissionDenied, RpcError, TooManySignatures
 from model.go.time import GoTime
 from model.metrics import Metrics
 from model.structs.connect import IssuedCert, LeafRequest
+from server.acl.token_authorizer import TokenAuthorizer
 from tests.agent.security.fake_servers import Servers
 
 
@@ -207,14 +209,29 @@ async def test_namesakes_in_two_namespaces_have_certificates_of_their_own() -> N
 async def test_only_tokens_of_one_account_share_a_certificate() -> None:
     accounts = {"first": "prod/a", "second": "prod/a", "other": "prod/b", "host": ""}
 
-    async def find_account(token: str) -> str:
-        return accounts[token]
+    async def resolve(token: str) -> TokenAuthorizer:
+        return TokenAuthorizer("accessor", empty_rules(), False, account=accounts[token])
 
     servers = Servers()
     servers.account_uris = {token: token_account_uri(account) for token, account in accounts.items()}
-    leafs = LeafCertificates(servers, "dc1", find_account=find_account)
+    leafs = LeafCertificates(servers, "dc1", resolve_token=resolve)
     with pytest.raises(RpcError, match="disagree"):
         await leafs.get("web", "first")
     issued = {token: (await leafs.call("", LeafRequest(service="web", token=token))).certificate for token in accounts}
     assert {token: certificate.account_uri for token, certificate in issued.items()} == servers.account_uris
     assert issued["first"] is issued["second"]
+
+
+async def test_a_gateway_keeps_its_identity_in_an_outage_but_not_without_the_permission() -> None:
+    authorizers = [TokenAuthorizer("accessor", empty_rules(), True)]
+
+    async def resolve(token: str) -> TokenAuthorizer:
+        return authorizers[-1]
+
+    leafs, request = LeafCertificates(Servers(), "dc1", resolve_token=resolve), LeafRequest(is_gateway=True)
+    issued = await leafs.call("", request)
+    authorizers.append(TokenAuthorizer(UNRESOLVED_ACCESSOR, empty_rules(), False))
+    assert await leafs.call("", request) == issued
+    authorizers.append(TokenAuthorizer("accessor", empty_rules(), False))
+    with pytest.raises(PermissionDenied, match="mesh:write"):
+        await leafs.call("", request)

@@ -278,3 +278,26 @@ def test_a_wildcard_exports_a_name_that_has_only_a_splitter(exporter, importer):
         until(lambda: importer.get("health/connect/virtual?peer=far"))
     finally:
         export(exporter.server, *EXPORTED)
+
+
+@pytest.mark.usefixtures("from_lictor", "ports")
+def test_a_gateway_routes_only_while_it_has_permission_for_the_mesh(exporter, importer, tmp_path):
+    far = exporter.server
+    rules = "".join(f'{kind}_prefix "" {{ policy = "read" }}\n' for kind in ("service", "node", "agent"))
+    rules += 'service "demoted" { policy = "write" }\n'
+    token = far.create_token(rules + 'mesh = "write"')
+    (policy,) = far.get("acl/token/self", token)["Policies"]
+    port = start_gateway(exporter.mesh, "mesh-gateway", "demoted", token)
+
+    def call_service(name):
+        return call_as(importer, "web", tmp_path, port, f"{name}.default.default.dc1.external.{trust_domain(far)}")
+
+    try:
+        until(lambda: call_service("api") == 200)
+        far.put(f"acl/policy/{policy['ID']}", policy | {"Rules": rules + 'mesh = "read"'})
+        until(lambda: call_service("api") == 0, 40)
+        assert call_service("late") == 200
+        far.put(f"acl/policy/{policy['ID']}", policy | {"Rules": rules + 'mesh = "write"'})
+        until(lambda: call_service("api") == 200, 40)
+    finally:
+        far.put("agent/service/deregister/demoted")
