@@ -1,9 +1,13 @@
 """What the agent reads from the requests of Envoys."""
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from model.namespaces import Stored, stored
+
+MAX_EXTENSIONS = 2000
+"""Envoy has about 400."""
 
 
 class _Version(Protocol):
@@ -39,12 +43,17 @@ class _Struct(Protocol):
     """Returns an empty value for a missing key."""
 
 
+class _Extension(Protocol):
+    type_urls: Sequence[str]
+
+
 class Node(Protocol):
     """What an Envoy says about itself."""
 
     id: str
     metadata: _Struct
     user_agent_build_version: _Build
+    extensions: Sequence[_Extension]
 
 
 class _Status(Protocol):
@@ -69,3 +78,13 @@ class DeltaRequest(Protocol):
 def read_namespace(node: Node) -> Stored:
     """Return the namespace that an Envoy declares."""
     return stored(node.metadata.fields["namespace"].string_value)
+
+
+def read_extension_types(node: Node) -> frozenset[str]:
+    """Return the types that configure the extensions of an Envoy; Envoys of one build share the result."""
+    return _share(frozenset(name for extension in node.extensions[:MAX_EXTENSIONS] for name in extension.type_urls))
+
+
+@functools.lru_cache(8)
+def _share(types: frozenset[str]) -> frozenset[str]:
+    return types

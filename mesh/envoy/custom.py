@@ -3,6 +3,7 @@
 import importlib
 import json
 import pkgutil
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -34,15 +35,18 @@ class CustomError(ValueError):
     """Invalid custom configuration; the message is the reason."""
 
 
-def parse_message(text: str, kind: type[Any], allows_unknown_extensions: bool = False) -> Message:
-    """Parse a message from its JSON, which may be wrapped with its type. Raises CustomError."""
+def parse_message(text: str, kind: type[Any], may_pass: Callable[[str], bool] | None = None) -> Message:
+    """Parse a message from its JSON, which may be wrapped with its type. Raises CustomError.
+
+    `may_pass` decides by the name of an unknown type of extension whether it is left to Envoy to parse.
+    """
     try:
         document = json.loads(text)
         if not isinstance(document, dict):
             raise CustomError(f"expected an object, not {type(document).__name__}")
         _load_types(document)
-        if allows_unknown_extensions:
-            document = {key: _wrap_unknown_extensions(value) for key, value in document.items()}
+        if may_pass is not None:
+            document = {key: _wrap_unknown_extensions(value, may_pass) for key, value in document.items()}
         if "@type" not in document:
             return json_format.ParseDict(document, kind())
         wrapped = json_format.ParseDict(document, any_pb2.Any())
@@ -67,16 +71,16 @@ def _load_types(node: object) -> None:
             _load_types(value)
 
 
-def _wrap_unknown_extensions(node: object) -> object:
+def _wrap_unknown_extensions(node: object, may_pass: Callable[[str], bool]) -> object:
     """Leave it to Envoy to parse the extensions without generated modules, such as those of its contrib builds."""
     if isinstance(node, list):
-        return [_wrap_unknown_extensions(value) for value in node]
+        return [_wrap_unknown_extensions(value, may_pass) for value in node]
     if not isinstance(node, dict):
         return node
-    if _is_unknown_extension(node.get("@type")):
+    if _is_unknown_extension(node.get("@type")) and may_pass(node["@type"].removeprefix(_TYPES)):
         fields = {key: value for key, value in node.items() if key != "@type"}
         return {"@type": _TYPED_STRUCT, "type_url": node["@type"], "value": fields}
-    return {key: _wrap_unknown_extensions(value) for key, value in node.items()}
+    return {key: _wrap_unknown_extensions(value, may_pass) for key, value in node.items()}
 
 
 def _is_unknown_extension(kind: object) -> bool:
@@ -113,13 +117,16 @@ def custom_cluster(cluster: Cluster) -> Message:
     return message
 
 
-def custom_listener(listener: Listener) -> Message:
-    """Translate a custom listener. One for calls from the mesh gets its TLS and intentions. Raises CustomError."""
+def custom_listener(listener: Listener, envoy_types: frozenset[str]) -> Message:
+    """Translate a custom listener. One for calls from the mesh gets its TLS and intentions. Raises CustomError.
+
+    `envoy_types` are the types of the extensions that the Envoy says it has.
+    """
     default_chain = listener.chains[0]
     if default_chain.tls is None:
-        return parse_message(listener.custom, listener_pb2.Listener, allows_unknown_extensions=True)
+        return parse_message(listener.custom, listener_pb2.Listener, lambda name: True)
     # An Envoy that lacks an extension would reject this listener, and keep the earlier one with its intentions.
-    message = parse_message(listener.custom, listener_pb2.Listener)
+    message = parse_message(listener.custom, listener_pb2.Listener, envoy_types.__contains__)
     authorization = custom_authorization(listener)
     fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
     for chain in (*message.filter_chains, *fallback):

@@ -362,6 +362,29 @@ def test_a_public_listener_with_an_unknown_filter_does_not_keep_earlier_intentio
     until(lambda: ask(port)[0] != 200, 25)
 
 
+@pytest.mark.usefixtures("lictor_only")
+def test_a_public_listener_may_have_a_filter_that_only_its_envoy_knows(server, mesh):
+    """The filter is newer than the installed messages of Envoy's API, which also lack those of contrib builds."""
+    public, port = free_ports(2)
+    kind = f"{TYPES}.extensions.filters.network"
+    limit = {"@type": f"{kind}.tcp_bandwidth_limit.v3.TcpBandwidthLimit", "stat_prefix": "x"}
+    forward = {"@type": f"{kind}.tcp_proxy.v3.TcpProxy", "stat_prefix": "x", "cluster": "local_app"}
+    listener = json.loads(listener_config(public, limit)["envoy_listener_json"])
+    listener["filter_chains"][0]["filters"].append({"name": "forward", "typed_config": forward})
+    server.write_entry("service-defaults", "limited", Protocol="tcp")
+    sidecar = {
+        "Port": public,
+        "Check": PASSING,
+        "Proxy": {"Config": {"envoy_public_listener_json": json.dumps(listener)}},
+    }
+    mesh.service("limited", Connect={"SidecarService": sidecar})
+    mesh.service("reader", proxy={"Upstreams": [{"DestinationName": "limited", "LocalBindPort": port}]})
+    until(lambda: exchange(("127.0.0.1", port)) == "limited")
+    assert "TcpBandwidthLimit" in ask(mesh.admin["limited"], "/config_dump")[1].partition("dynamic_listeners")[2]
+    server.write_entry("service-intentions", "limited", Sources=[{"Name": "reader", "Action": "deny"}])
+    until(lambda: exchange(("127.0.0.1", port)) == "")
+
+
 def test_a_custom_listener_finds_the_cluster_of_a_query(server, mesh):
     (port,) = free_ports(1)
     server.call("POST", "query", {"Name": "find", "Service": {"Service": "found"}})
