@@ -13,6 +13,8 @@ from rpc import contexts
 
 _HAS_HYBRID = ssl.OPENSSL_VERSION_INFO >= (3, 5)
 """Whether OpenSSL has a post-quantum key exchange, which it then prefers."""
+_DEFAULT_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""Those that Envoy and Consul's proxy accept for TLS 1.2; Python would also accept CBC."""
 _LARGER_CURVE_OIDS = b"\x06\x05\x2b\x81\x04\x00"
 """The common prefix of the OIDs of P-384 and P-521 in keys and certificates."""
 
@@ -46,6 +48,8 @@ def server_context(
 ) -> ssl.SSLContext:
     """Make the public listener's context: callers must present a mesh certificate, and may offer one of `alpn`."""
     context = _configure(contexts.server_context(), leaf, roots, alpn, versions)
+    if not versions.ciphers and context.minimum_version >= ssl.TLSVersion.TLSv1_2:
+        context.set_ciphers(_DEFAULT_CIPHERS)
     context.num_tickets = 1  # Callers keep one session, and a ticket costs a tenth of a handshake.
     return context
 

@@ -95,7 +95,7 @@ class Composer:
     def __init__(
         self,
         open_source: Callable[[Dependency[Any], Token], Source],
-        choose_token: Callable[[Dependency[Any], Token], Token],
+        choose_token: Callable[[Dependency[Any], Follower], Token],
         datacenter: str,
         synced: asyncio.Event | None,
         interval: Callable[[], float],
@@ -217,7 +217,7 @@ class Composer:
                 await slices.pause()
             if self._is_stopped:
                 return
-            token = self._choose_token(dependency, follower.token)
+            token = self._choose_token(dependency, follower)
             if (followed := self.followed.get((dependency, token))) is None:
                 followed = self.followed[dependency, token] = Followed(self._open_source(dependency, token), token, {})
                 followed.source.on_change.append(partial(self._on_change, dependency, token))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Set
 from typing import Any, NamedTuple
 
 from agent.proxies.composer import Follower, Results
+from agent.proxies.own_token import OwnToken
 from eventloop.change_counter import ChangeCounter
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.snapshot.calls.shared_parts import SharedCalls
@@ -44,6 +45,8 @@ class ProxySnapshotHandle(ChangeCounter):
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
         self.follower: Follower
+        self.own_token: OwnToken | None = None
+        """That of the built-in proxy which has last asked for it."""
         self.own_part: OwnPart | None = None
         self.calls: Set[SharedCalls] = frozenset()
         """The shared parts that its last composition has asked for."""

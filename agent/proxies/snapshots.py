@@ -17,6 +17,7 @@ import msgspec
 from agent.proxies.catalog_readers import CatalogReaders
 from agent.proxies.composer import Composer, Follower, Results, Source, Token
 from agent.proxies.node_agents import ListMembers
+from agent.proxies.own_token import OwnToken
 from agent.proxies.queries import Queries
 from agent.proxies.shared_calls import CallsSource
 from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload
@@ -124,7 +125,9 @@ class ProxySnapshots:
         self._queries = Queries(
             caller, leafs, self._readers, lambda: self._has_seen_namespace or has_namespaces(), list_members
         )
-        self._composer = Composer(self._open_source, _choose_token, cluster.datacenter, synced, self._update_interval)
+        self._composer = Composer(
+            self._open_source, self._choose_token, cluster.datacenter, synced, self._update_interval
+        )
         self._cluster = cluster
         self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
         self._user_counts: dict[_ProxyKey, int] = {}
@@ -186,6 +189,12 @@ class ProxySnapshots:
         self._by_follower[handle.follower] = handle
         self._namespaces.set_user(proxy[0].namespace, proxy, True)
         self._compose_soon(proxy)
+
+    def use_own_token(self, handle: ProxySnapshotHandle, token: OwnToken) -> None:
+        """Let a built-in proxy see what its own token may read."""
+        if handle.own_token != token:
+            handle.own_token = token
+            self._composer.compose_soon(handle.follower)
 
     def list_refusals(self, proxy_id: ScopedID) -> list[str]:
         """Return the intentions that a proxy keeps although the servers now refuse its token, with their reasons."""
@@ -282,7 +291,7 @@ class ProxySnapshots:
                 continue
             was_deregistered, handle.is_deregistered = handle.is_deregistered, not self.is_registered(proxy_id)
             if was_deregistered and not handle.is_deregistered:  # The ID may now be another service's.
-                handle.origin = None
+                handle.origin = handle.own_token = None
                 handle.update(None)
             elif handle.is_deregistered and proxy in self._expiry_timers:
                 self._expire_later(proxy)
@@ -400,6 +409,10 @@ class ProxySnapshots:
         if handle.follower.token != token:
             self._release(handle)
             handle.follower.token = token
+        elif handle.own_token is not None:
+            follower = handle.follower
+            kept = {key for key, item in follower.sources.items() if item.token == self._choose_token(key, follower)}
+            self._composer.release(follower, kept)
 
     def _release(self, handle: ProxySnapshotHandle) -> None:
         self._follow_calls(handle, frozenset())
@@ -438,6 +451,13 @@ class ProxySnapshots:
                 handle.frozen_calls = {}
                 self._composer.compose_soon(handle.follower)
 
+    def _choose_token(self, dependency: Dependency[Any], follower: Follower) -> Token:
+        if isinstance(dependency, SharedCalls):
+            return None if dependency.allowed.reads_catalog else follower.token
+        handle = self._by_follower.get(follower)
+        own = handle.own_token if handle is not None else None
+        return own.secret if own is not None and own.sees_more(dependency, self._cluster.datacenter) else follower.token
+
     def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
         if isinstance(dependency, SharedCalls):
             return CallsSource(self._composer, dependency, token, partial(self._pass_on, dependency, token))
@@ -459,10 +479,6 @@ class ProxySnapshots:
                     self._composer.compose_soon(follower)
             if slices.is_over:
                 await slices.pause()
-
-
-def _choose_token(dependency: Dependency[Any], token: Token) -> Token:
-    return None if isinstance(dependency, SharedCalls) and dependency.allowed.reads_catalog else token
 
 
 def _has_lost_token(follower: Follower) -> bool:

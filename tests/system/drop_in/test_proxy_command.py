@@ -1,13 +1,14 @@
 """`connect proxy`, and `troubleshoot` beside an Envoy."""
 
 import socket
+import ssl
 import sys
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.support.process import free_ports
+from tests.support.process import LICTOR, free_ports
 from tests.support.tools import lacking
 from tests.system.drop_in.lab import acl_settings
 from tests.system.drop_in.web_server import serve
@@ -98,6 +99,68 @@ def test_a_proxy_serves_no_calls_while_its_token_lacks_the_permission(lab):
             server.until(lambda: not is_served())
             server.put(token_path, {"Policies": granted["Policies"]})
             server.until(is_served)
+
+
+READS_ALL = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
+READS_DB = 'service_prefix "db" { policy = "read" }\n'
+READS_NODES = 'node_prefix "" { policy = "read" }\n'
+
+
+@pytest.mark.parametrize(
+    ("of_registration", "of_proxy", "kind"),
+    [
+        ("", READS_ALL, "service"),
+        ("", READS_DB + 'node_prefix "node" { policy = "read" }', "service"),
+        (READS_DB, READS_DB + READS_NODES, "service"),
+        ("", READS_ALL, "prepared_query"),
+        (READS_ALL, "", "service"),
+        (READS_DB + 'node_prefix "node" { policy = "read" }', READS_NODES, "service"),
+    ],
+    ids=["all", "some", "nodes", "query", "registration", "part-of-registration"],
+)
+def test_a_proxy_finds_its_upstream_with_the_token_that_may_read_it(lab, program, of_registration, of_proxy, kind):
+    if program != LICTOR and READS_DB not in of_proxy and READS_ALL not in of_proxy:
+        pytest.skip("Consul uses only the proxy's token")
+    server = lab.start_server(acl=acl_settings())
+    public, own, local = free_ports(3)
+    writes = 'service_prefix "me" { policy = "write" }\n'
+    upstream = {"DestinationName": "db", "DestinationType": kind, "LocalBindPort": local}
+    proxy = {"DestinationServiceName": "me", "LocalServicePort": 1, "Upstreams": [upstream]}
+    body = {"Kind": "connect-proxy", "Name": "me-proxy", "Address": "127.0.0.1", "Port": own, "Proxy": proxy}
+    server.put("agent/service/register", body, server.create_token(writes + of_registration))
+    server.call("POST", "query", {"Name": "db", "Service": {"Service": "db"}})
+    server.put("connect/intentions/exact?destination=db&source=me", {"Action": "allow"})
+    token = server.create_token(writes + of_proxy)
+    with serve() as web:
+        register_proxy(server, "db", public, LocalServiceAddress="127.0.0.1", LocalServicePort=web.server_port)
+        with (
+            server.running("connect", "proxy", "-proxy-id=db-proxy"),
+            server.running("connect", "proxy", "-proxy-id=me-proxy", CONSUL_HTTP_TOKEN=token),
+        ):
+            server.until(lambda: is_open(local) and responds(local))
+
+
+def test_a_proxy_accepts_no_cbc_ciphers(server, tmp_path):
+    (public,) = free_ports(1)
+    leaf, pair = server.get("agent/connect/ca/leaf/me"), tmp_path / "me.pem"
+    pair.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+
+    def accepts(ciphers):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.load_cert_chain(pair)
+        context.set_ciphers(ciphers)
+        try:
+            with context.wrap_socket(socket.create_connection(("127.0.0.1", public), 10)):
+                return True
+        except OSError:
+            return False
+
+    flags = "-service=a", f"-listen=127.0.0.1:{public}"
+    with serve() as web, server.running("connect", "proxy", *flags, f"-service-addr={web.address}"):
+        server.until(lambda: accepts("AESGCM"))
+        assert (accepts("CHACHA20"), accepts("AES:!AESGCM")) == (True, False)
 
 
 def test_troubleshoot_knows_queries_and_directly_dialed_services(lab):

@@ -12,6 +12,7 @@ import msgspec
 from agent.http.api.mesh.spiffe import is_foreign_domain
 from agent.http.descriptions import ASK, HASH, READ, WAIT, WRITE, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from agent.proxies.own_token import OwnToken
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from agent.proxies.xds_ports import DESCRIPTION, describe_ports
 from mesh.explain.facts import ProxyState
@@ -29,7 +30,7 @@ from mesh.policies.selection import Policies, select, workload_of
 from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, OwnNamespace, Wire
-from model.errors import AccessDenied, CaNotReady, PermissionDenied
+from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, CaNotReady, PermissionDenied, RpcError
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.json import encode_json, to_json
 from model.load import USAGE
@@ -270,9 +271,24 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
         proxies = request.agent.proxies
         if not (proxies.is_registered(proxy_id) or (request.param("hash") and proxies.find_deregistered(proxy_id))):
             raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
-        response = await _next_snapshot(request, proxy_id, compose_document)
+        own_token = await _find_own_token(request, proxy_id)
+        response = await _next_snapshot(request, proxy_id, compose_document, own_token=own_token)
         await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
     return response
+
+
+async def _find_own_token(request: ApiRequest, proxy_id: ScopedID) -> OwnToken | None:
+    """Return the token of the proxy that sends a request; None if it cannot be compared with the registration's."""
+    agent = request.agent
+    if not (agent.access.is_enabled and request.has("wait") and agent.proxies.is_registered(proxy_id)):
+        return None
+    try:
+        of_registration = await agent.access.authorizer(agent.all_proxies.service_token(proxy_id))
+    except RpcError:
+        return None
+    if of_registration.accessor == UNRESOLVED_ACCESSOR:
+        return None
+    return OwnToken(request.token, await request.authorizer(), of_registration)
 
 
 @contextlib.asynccontextmanager
@@ -335,7 +351,11 @@ def _keep_outbound(snapshot: Snapshot) -> Snapshot:
 
 
 async def _next_snapshot(
-    request: ApiRequest, proxy_id: ScopedID, shown: Callable[[Snapshot, str], Snapshot], accepts_calls: bool = True
+    request: ApiRequest,
+    proxy_id: ScopedID,
+    shown: Callable[[Snapshot, str], Snapshot],
+    accepts_calls: bool = True,
+    own_token: OwnToken | None = None,
 ) -> ApiResponse:
     """Return the current snapshot of a proxy, or wait for the next if the request has this one already.
 
@@ -348,6 +368,8 @@ async def _next_snapshot(
         older_proxies = request.agent.proxy_inspector.older_proxies
         older_proxies.record_poll(proxy_id, not request.has(CHECKS_NAMESPACES), request.hold(60.0))
     with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
+        if own_token is not None:
+            request.agent.proxies.use_own_token(handle, own_token)
         while not digest or digest == request.param("hash"):
             version = handle.version
             if handle.is_withdrawn and request.param("hash"):
