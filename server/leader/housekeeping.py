@@ -96,7 +96,10 @@ class Housekeeping:
 
     async def _mark_upgrade(self) -> None:
         """Write the marker that changes the meaning of commands, once all servers know it."""
-        if not find_older_servers(self._context, LogFormat.RELEASE_0_9):
+        context = self._context
+        known = {member.id for member in context.server_members()}  # Gossip may be slower than an election.
+        knows_all = all(server.id in known for server in context.raft.servers)
+        if knows_all and not find_older_servers(context, LogFormat.RELEASE_0_9):
             await self._set_marker(EXACT_BOOLEANS, "true")
 
     async def _set_marker(self, key: str, value: str) -> None:

@@ -3,11 +3,16 @@
 import pytest
 
 from model.commands import CommandType
+from model.compat.log_formats import LogFormat
 from model.structs.catalog import ConnectProxyConfig, EnvoyExtension, Upstream
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.releases import EXACT_BOOLEANS
+from server.leader.housekeeping import Housekeeping
+from server.query.context import ServerMember
+from server.raft.node_config import Server
+from tests.server.endpoints.fake import FakeServer
 from tests.server.state.helpers import Machine, service
 
 
@@ -49,3 +54,13 @@ def test_the_marker_decides(write):
     machine.apply(CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=marker))
     assert write(machine, 0.0) == first
     assert first < write(machine, False) == write(machine, False) < write(machine, 0)
+
+
+async def test_the_marker_waits_until_all_servers_are_known_to_be_upgraded():
+    server = FakeServer()
+    server.raft.servers.append(Server("id-2", "127.0.0.2:8300"))
+    own, other = list(server.members), ServerMember("id-2", "node2", "127.0.0.2:8300", "alive")
+    for members, expected in ([], ""), ([other._replace(log_format=LogFormat.RELEASE_0_8)], ""), ([other], "true"):
+        server.members = own + members
+        await Housekeeping(server).set_markers()
+        assert (server.store.metadata.value(EXACT_BOOLEANS) or "") == expected
