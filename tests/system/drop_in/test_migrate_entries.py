@@ -34,12 +34,15 @@ def test_calls_that_begin_or_cease_are_named_only_for_consul(lab, program):
         listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": service} for service in services]}
         server.write_entry("ingress-gateway", name, Listeners=[listener])
     server.put("config", issuer("login")[0])
-    for name in ("web", "db"):
+    sidecar = {"Proxy": {"Config": {"protocol": "tcp"}}}
+    server.put("agent/service/register", {"Name": "own", "Port": 1, "Connect": {"SidecarService": sidecar}})
+    server.until(lambda: server.get("health/connect/own"))
+    for name in ("web", "db", "own", "*"):
         sources, token = [{"Name": "shop", "Action": "allow"}], {"Providers": [{"Name": "login"}]}
         server.write_entry("service-intentions", name, Sources=sources, JWT=token)
     changing = {
         *(("must-change", subject) for subject in ("http-route/rpc", "http-route/heir", "ingress-gateway/any")),
-        ("must-change", "service-intentions/db"),
+        *(("must-change", f"service-intentions/{name}") for name in ("db", "own", "*")),
         ("differs", "service-intentions/web"),
     }
     assert list_findings(server) == (set() if program == LICTOR else changing)

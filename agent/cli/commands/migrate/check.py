@@ -37,7 +37,8 @@ from agent.cli.output import fail
 from agent.cli.snapshots.files import download
 from agent.cli.terminal import printable, printable_lines
 from http_client.api.blocking import ApiClient
-from http_client.api.protocol import ApiError
+from http_client.api.protocol import ApiError, join_path
+from mesh.intentions import WILDCARD
 from model.go.errors import go_text
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from server.raft.errors import RaftError, StorageFailed
@@ -203,8 +204,20 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
 
     for kind in CONFIG_ENTRY_KINDS:
         check_path(f"/v1/config/{kind}", check_entries, (400, *_UNSUPPORTED_STATUSES))
+
+    def list_proxies(service: str) -> list[dict[str, Any]]:
+        proxies: list[dict[str, Any]] = []
+
+        def collect_proxies(rows: list[dict[str, Any]]) -> tuple[Finding, ...]:
+            proxies.extend(row["Service"].get("Proxy") or {} for row in rows)
+            return ()
+
+        for name in api.get("/v1/catalog/services") if service == WILDCARD else (service,):
+            check_path(join_path("/v1/health/connect", name), collect_proxies)
+        return proxies
+
     if not release:  # Otherwise they may have been written for lictor.
-        findings += check_calls(entries, allows_by_default(agent_info))
+        findings += list(check_calls(entries, allows_by_default(agent_info), list_proxies))
     check_path("/v1/acl/auth-methods", check_auth_methods, (401,))
     policy_rows: list[dict[str, Any]] = []
 

@@ -81,7 +81,7 @@ def check_ca(configuration: dict[str, Any]) -> Iterator[Finding]:
 
 def read_entry(raw: dict[str, Any]) -> Any:
     """Return a configuration entry as lictor would store it. Raises WeakError and RpcError."""
-    fields = {key: value for key, value in raw.items() if key not in ("CreateIndex", "ModifyIndex")}
+    fields = {key: value for key, value in raw.items() if key not in ("CreateIndex", "ModifyIndex", "Hash")}
     return normalize_entry(parse_entry(fields))
 
 

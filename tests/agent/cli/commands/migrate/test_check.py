@@ -70,6 +70,10 @@ def test_entries_that_lictor_would_refuse_are_named_with_the_reason() -> None:
     assert "invalid config entry kind" in refused.text
 
 
+def test_the_hash_that_a_bound_gateway_has_after_a_snapshot_is_no_obstacle() -> None:
+    assert not list(migration_findings.check_entry({"Kind": "bound-api-gateway", "Name": "edge", "Hash": 7}))
+
+
 def test_an_extension_that_may_be_skipped_is_named() -> None:
     lua = {"Name": "builtin/lua", "EnvoyVersion": "~> 1.26.0", "Arguments": {"Listener": "inbound", "Script": "--"}}
     [finding] = migration_findings.check_entry({"Kind": "service-defaults", "Name": "web", "EnvoyExtensions": [lua]})

@@ -17,7 +17,8 @@ ALLOWED = {"Name": "shop", "Action": "allow"}
 
 
 def list_levels(entry, default_allow=False):
-    return [finding.level for finding in check_calls([*DEFAULTS, {"Kind": "unknown"}, entry], default_allow)]
+    findings = check_calls([*DEFAULTS, {"Kind": "unknown"}, entry], default_allow, lambda name: [])
+    return [finding.level for finding in findings]
 
 
 @pytest.mark.parametrize(
@@ -60,6 +61,17 @@ def test_a_wildcard_is_named_if_it_gains_a_service(protocol, name, expected):
 )
 def test_a_token_is_named_if_only_lictor_demands_it(name, fields, default_allow, expected):
     assert list_levels({"Kind": "service-intentions", "Name": name, **fields}, default_allow) == expected
+
+
+@pytest.mark.parametrize(
+    ("defaults", "name", "expected"),
+    [(DEFAULTS, "web", ": web"), (DEFAULTS, "*", ": db, web"), ([], "*", ": web, those without a protocol")],
+)
+def test_a_wildcard_and_a_sidecars_own_protocol_make_tcp_services(defaults, name, expected):
+    entry = {"Kind": "service-intentions", "Name": name, "Sources": [ALLOWED], "JWT": TOKEN}
+    proxies = [{}, {"DestinationServiceName": "web", "Config": {"Protocol": "tcp"}}]
+    (finding,) = check_calls([*defaults, entry], False, lambda name: proxies)
+    assert (finding.level, finding.text.endswith(expected)) == (MUST, True)
 
 
 def test_the_token_of_a_permission_is_named_too():
