@@ -7,7 +7,7 @@ from typing import Protocol
 from model.namespaces import Stored, stored
 
 MAX_EXTENSIONS = 2000
-"""Envoy has about 400."""
+"""Envoy has about 500."""
 
 
 class _Version(Protocol):
@@ -44,6 +44,7 @@ class _Struct(Protocol):
 
 
 class _Extension(Protocol):
+    name: str
     type_urls: Sequence[str]
 
 
@@ -81,8 +82,10 @@ def read_namespace(node: Node) -> Stored:
 
 
 def read_extension_types(node: Node) -> frozenset[str]:
-    """Return the types that configure the extensions of an Envoy; Envoys of one build share the result."""
-    return _share(frozenset(name for extension in node.extensions[:MAX_EXTENSIONS] for name in extension.type_urls))
+    """Return the types and names of an Envoy's extensions; none if it lists no types. Equal results are shared."""
+    extensions = node.extensions[:MAX_EXTENSIONS]
+    types = frozenset(name for extension in extensions for name in extension.type_urls)
+    return _share(types.union(extension.name for extension in extensions) if types else types)
 
 
 @functools.lru_cache(8)

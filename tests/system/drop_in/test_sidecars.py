@@ -17,6 +17,12 @@ from tests.system.drop_in.web_server import serve
 
 TYPES = "type.googleapis.com/envoy"
 PASSING = {"TTL": "1h", "Status": "passing"}
+MYSQL = f"{TYPES}.extensions.filters.network.mysql_proxy.v3.MySQLProxy"
+MISSING_FILTERS = {
+    "typed": {"typed_config": {"@type": MYSQL, "stat_prefix": "x"}},
+    "wrapped": {"typed_config": {"@type": "type.googleapis.com/udpa.type.v1.TypedStruct", "type_url": MYSQL}},
+    "named": {},
+}
 
 
 @pytest.fixture(scope="module")
@@ -345,21 +351,23 @@ def test_a_custom_listener_may_have_a_filter_of_envoys_contrib_builds(mesh):
 
 
 @pytest.mark.usefixtures("lictor_only")
-def test_a_public_listener_with_an_unknown_filter_does_not_keep_earlier_intentions(server, mesh):
+@pytest.mark.parametrize("form", MISSING_FILTERS)
+def test_a_public_listener_with_an_unknown_filter_does_not_keep_earlier_intentions(server, mesh, form):
     """An Envoy that rejects a listener goes on with the earlier one."""
-    port, other = free_ports(2)
-    server.write_entry("service-defaults", "stock", Protocol="http")
-    mesh.service("stock")
-    mesh.service("till", proxy={"Upstreams": [{"DestinationName": "stock", "LocalBindPort": port}]})
-    until(lambda: ask(port) == (200, "stock"))
-    sidecar = server.get("agent/service/stock-sidecar-proxy")
-    unknown = {"@type": f"{TYPES}.extensions.filters.network.mysql_proxy.v3.MySQLProxy", "stat_prefix": "x"}
-    config = {"envoy_public_listener_json": listener_config(other, unknown)["envoy_listener_json"]}
+    (port, other), stock, till = free_ports(2), f"stock-{form}", f"till-{form}"
+    server.write_entry("service-defaults", stock, Protocol="http")
+    mesh.service(stock)
+    mesh.service(till, proxy={"Upstreams": [{"DestinationName": stock, "LocalBindPort": port}]})
+    until(lambda: ask(port) == (200, stock))
+    sidecar = server.get(f"agent/service/{stock}-sidecar-proxy")
+    listener = json.loads(listener_config(other, {})["envoy_listener_json"])
+    listener["filter_chains"] = [{"filters": [{"name": "envoy.filters.network.mysql_proxy", **MISSING_FILTERS[form]}]}]
     fields = {name: sidecar[name] for name in ("ID", "Kind", "Port", "Address")}
-    proxy = sidecar["Proxy"] | {"Config": config}
+    proxy = sidecar["Proxy"] | {"Config": {"envoy_public_listener_json": json.dumps(listener)}}
     server.put("agent/service/register", fields | {"Name": sidecar["Service"], "Proxy": proxy, "Check": PASSING})
-    server.write_entry("service-intentions", "stock", Sources=[{"Name": "till", "Action": "deny"}])
+    server.write_entry("service-intentions", stock, Sources=[{"Name": till, "Action": "deny"}])
     until(lambda: ask(port)[0] != 200, 25)
+    assert "this Envoy has no extension" in str(server.get(f"agent/connect/proxy-status/{sidecar['ID']}"))
 
 
 @pytest.mark.usefixtures("lictor_only")
