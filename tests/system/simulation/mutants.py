@@ -40,7 +40,10 @@ from server.state.small_tables import Autopilot
 
 
 class Mutant(NamedTuple):
-    """A change of a function's source, the check that must notice it, and the workload and fault that reveal it."""
+    """A change of a function's source, the check that must notice it, and the workload and fault that reveal it.
+
+    That check should notice it in one story of ten or more: any change of lictor makes other stories of the seeds.
+    """
 
     check: str
     function: Any
@@ -95,9 +98,7 @@ MUTANTS = {
     "autopilot-cas": Mutant("outcome", Autopilot.apply, "old.modify_index !=", "old.modify_index <", "settings"),
     "stolen-lock": Mutant("outcome", KvTable.lock, 'old.session not in ("", entry.session)', "False", "locks"),
     "half-a-transaction": Mutant("state", txn.apply_transaction, "store.journal.rollback()", "pass", "keys"),
-    "query-outlives-session": Mutant(
-        "state", Queries.delete_of_session, "self.delete(index, row.id)", "pass", "queries"
-    ),
+    "query-outlives-session": Mutant("age", Queries.delete_of_session, "self.delete(index, row.id)", "pass", "queries"),
     "gap-in-history": Mutant("state", KvHistory.add, "self.oldest_index = oldest.index", "pass", "expiring keys"),
     # Times to live, and locks
     "renewal-is-ignored": Mutant(
@@ -133,12 +134,12 @@ MUTANTS = {
         "age", _Stream.send_rounds, "(collected, mark)", "(collected, mark + 9)", "keys", "cut_client"
     ),
     "view-of-a-follower-stays-behind": Mutant(
-        "age", ViewStreams.confirm, "await self.context.reader.follower.pass_barrier()", "True", "keys", "lose"
+        "age", ViewStreams.confirm, "await self.context.reader.follower.pass_barrier()", "True", "discovery", "hang"
     ),
     "view-outlives-a-restore": Mutant(
         "no change is missed", Subscriber.require_same_state, "raise Restored", "pass", "keys", "restore"
     ),
-    "view-keeps-deleted-rows": Mutant("age", View.begin, "self.clear()", "pass", "discovery", "cut_client"),
+    "view-keeps-deleted-rows": Mutant("state", View.begin, "self.clear()", "pass", "discovery", "cut_client"),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"
