@@ -15,6 +15,7 @@ from urllib.parse import unquote
 import msgspec
 from cryptography import x509
 
+from eventloop.change_counter import ChangeCounter
 from mesh import naming
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, find_gateway, requested_names
@@ -79,6 +80,8 @@ class CertificateAuthority:
         self._last_error: RpcError | None = None
         """The error of the last attempt to create a root."""
         self._current_provider: tuple[tuple[str, str, dict[str, Any] | None], Provider] | None = None
+        self.provider_changes = ChangeCounter()
+        """Advances when another provider comes into use."""
         self.sign_in_primary: SignIntermediate = _primary_unreachable
         """In a secondary datacenter, has the primary sign an intermediate; set by `server.leader.secondary_ca`."""
 
@@ -98,6 +101,11 @@ class CertificateAuthority:
         """The `iss` of JWT-SVIDs, or "". Raises RpcError."""
         return parse_config(self._require_configuration().config).jwt_issuer
 
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the provider in use has credentials for `renew_access` to renew."""
+        return self._current_provider is not None and self._current_provider[1].name != BUILTIN
+
     def _state(self) -> ConnectCa:
         return self._store().connect_ca
 
@@ -108,8 +116,13 @@ class CertificateAuthority:
         """Return the provider of a configuration, cached until that changes. Raises RpcError."""
         key = config.cluster_id, config.provider, config.config
         if self._current_provider is None or self._current_provider[0] != key:
-            self._current_provider = key, make_provider(config, self._state, self._apply)
+            return self._use_provider(config, make_provider(config, self._state, self._apply))
         return self._current_provider[1]
+
+    def _use_provider(self, config: CAConfiguration, provider: Provider) -> Provider:
+        self._current_provider = (config.cluster_id, config.provider, config.config), provider
+        self.provider_changes.advance()
+        return provider
 
     def first_config(self, cluster: str) -> CAConfiguration:
         """Return the initial configuration for a cluster ID, from the agent's settings."""
@@ -247,7 +260,7 @@ class CertificateAuthority:
                 await self._configure_secondary(config, provider, previous)
             else:
                 await self._configure_primary(config, provider, previous, new_config.force_without_cross_signing)
-            self._current_provider = (config.cluster_id, config.provider, config.config), provider
+            self._use_provider(config, provider)
             if previous is not None:
                 await previous.retire(provider.name)
 

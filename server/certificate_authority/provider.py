@@ -78,7 +78,7 @@ class Provider(Protocol):
         """Return certificates (PEM) that let clients trusting this provider's root also trust another root (PEM)."""
 
     async def renew_access(self) -> None:
-        """Renew the provider's own credentials; called every second while this server leads."""
+        """Renew the provider's own credentials; if it has any, called every second while this server leads."""
 
     async def retire(self, successor: str) -> None:
         """Clean up: a configuration with the provider `successor` has replaced this one."""

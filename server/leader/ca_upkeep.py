@@ -32,21 +32,23 @@ class CaMaintenance:
         if not self._context.connect_enabled:
             return
         backoff, problem = Backoff(MIN_PAUSE, MAX_PAUSE), ""
-        loop = asyncio.get_running_loop()
+        authority, loop = self._context.ca, asyncio.get_running_loop()
         due = loop.time()
         while True:
             try:
                 if loop.time() >= due:
-                    await self._context.ca.maintain()
+                    await authority.maintain()
                     due = loop.time() + PERIOD
                 else:
-                    await self._context.ca.renew_access()
+                    await authority.renew_access()
                 if problem:
                     log.info("the certificate authority has recovered")
                 backoff.reset()
-                pause, problem = min(PERIOD, ACCESS_PERIOD), ""
+                pause, problem = ACCESS_PERIOD, ""
+                if not authority.has_credentials:
+                    pause = max(pause, due - loop.time())
             except (RpcError, RaftError) as error:
                 if str(error) != problem:  # It may last for hours.
                     log.warning("the certificate authority failed, will retry: error=%s", error)
                 pause, problem = backoff.next_delay(), str(error)
-            await asyncio.sleep(pause)
+            await authority.provider_changes.wait(seconds=pause)
