@@ -70,13 +70,12 @@ _BUSY: dict[Outline, asyncio.Future[Translation]] = {}
 class Translator:
     """Builds the resources for one Envoy of a given version; `is_shared`: it represents several proxies.
 
-    `changed` is called when a thread has finished a translation. `admin` is the Envoy's admin interface, and
-    `envoy_types` are the types of its extensions.
+    `changed` is called when a thread has finished a translation. `admin` is the Envoy's admin interface.
     """
 
     __slots__ = (
         *("_admin", "_envoy_version", "_hosted", "_on_change", "_prepared", "_threads", "_translate", "_translations"),
-        *("_calls", "_counts_traffic", "_envoy_types"),
+        *("_calls", "_counts_traffic"),
     )
 
     def __init__(
@@ -86,9 +85,7 @@ class Translator:
         is_shared: bool = False,
         admin: Address = DEFAULT_ADMIN,
         counts_traffic: bool = False,
-        envoy_types: frozenset[str] = frozenset(),
     ) -> None:
-        self._envoy_types = envoy_types
         self._counts_traffic = counts_traffic
         self._admin = admin
         self._on_change = changed
@@ -202,7 +199,7 @@ class Translator:
             resources = translate.update_endpoints(previous.resources, snapshot, problems.append, version, admin)
         else:
             resources = translate.translate_snapshot(
-                snapshot, problems.append, version, taps, admin, self._counts_traffic, self._envoy_types
+                snapshot, problems.append, version, taps, admin, self._counts_traffic
             )
         return _Single(snapshot, resources, tuple(dict.fromkeys(problems)))
 

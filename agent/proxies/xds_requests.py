@@ -1,13 +1,9 @@
 """What the agent reads from the requests of Envoys."""
 
-import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Protocol
 
 from model.namespaces import Stored, stored
-
-MAX_EXTENSIONS = 2000
-"""Envoy has about 500."""
 
 
 class _Version(Protocol):
@@ -43,18 +39,12 @@ class _Struct(Protocol):
     """Returns an empty value for a missing key."""
 
 
-class _Extension(Protocol):
-    name: str
-    type_urls: Sequence[str]
-
-
 class Node(Protocol):
     """What an Envoy says about itself."""
 
     id: str
     metadata: _Struct
     user_agent_build_version: _Build
-    extensions: Sequence[_Extension]
 
 
 class _Status(Protocol):
@@ -79,15 +69,3 @@ class DeltaRequest(Protocol):
 def read_namespace(node: Node) -> Stored:
     """Return the namespace that an Envoy declares."""
     return stored(node.metadata.fields["namespace"].string_value)
-
-
-def read_extension_types(node: Node) -> frozenset[str]:
-    """Return the types and names of an Envoy's extensions; none if it lists no types. Equal results are shared."""
-    extensions = node.extensions[:MAX_EXTENSIONS]
-    types = frozenset(name for extension in extensions for name in extension.type_urls)
-    return _share(types.union(extension.name for extension in extensions) if types else types)
-
-
-@functools.lru_cache(8)
-def _share(types: frozenset[str]) -> frozenset[str]:
-    return types

@@ -24,7 +24,7 @@ from agent.proxies.snapshot_sources import HostSidecarsSource, SingleProxySource
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
-from agent.proxies.xds_requests import DeltaRequest, Node, format_version, read_extension_types, read_namespace
+from agent.proxies.xds_requests import DeltaRequest, Node, format_version, read_namespace
 from agent.services.local_state import LocalState
 from agent.services.namespace_tracker import NamespaceTracker
 from agent.services.proxy_tokens import ProxyTokens
@@ -357,8 +357,7 @@ class DeltaXdsStream:
             admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
             is_shared = not isinstance(source, SingleProxySource)
             counts_traffic = self._expect_traffic(node.metadata.fields[traffic_sink.KEY].string_value)
-            types = read_extension_types(node)
-            self._translator = Translator(weakly(self._on_change), number, is_shared, admin, counts_traffic, types)
+            self._translator = Translator(weakly(self._on_change), number, is_shared, admin, counts_traffic)
             self._source = source
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)

@@ -3,8 +3,7 @@
 import importlib
 import json
 import pkgutil
-from collections.abc import Callable, Iterable, Iterator
-from functools import cache, partial
+from functools import cache
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
@@ -35,18 +34,15 @@ class CustomError(ValueError):
     """Invalid custom configuration; the message is the reason."""
 
 
-def parse_message(text: str, kind: type[Any], check_unknown: Callable[[str], None] | None = None) -> Message:
-    """Parse a message from its JSON, which may be wrapped with its type. Raises CustomError.
-
-    With `check_unknown`, unknown types of extensions are left to Envoy to parse, unless that raises for their names.
-    """
+def parse_message(text: str, kind: type[Any], allows_unknown_extensions: bool = False) -> Message:
+    """Parse a message from its JSON, which may be wrapped with its type. Raises CustomError."""
     try:
         document = json.loads(text)
         if not isinstance(document, dict):
             raise CustomError(f"expected an object, not {type(document).__name__}")
         _load_types(document)
-        if check_unknown is not None:
-            document = {key: _wrap_unknown_extensions(value, check_unknown) for key, value in document.items()}
+        if allows_unknown_extensions:
+            document = {key: _wrap_unknown_extensions(value) for key, value in document.items()}
         if "@type" not in document:
             return json_format.ParseDict(document, kind())
         wrapped = json_format.ParseDict(document, any_pb2.Any())
@@ -71,17 +67,16 @@ def _load_types(node: object) -> None:
             _load_types(value)
 
 
-def _wrap_unknown_extensions(node: object, check_unknown: Callable[[str], None]) -> object:
+def _wrap_unknown_extensions(node: object) -> object:
     """Leave it to Envoy to parse the extensions without generated modules, such as those of its contrib builds."""
     if isinstance(node, list):
-        return [_wrap_unknown_extensions(value, check_unknown) for value in node]
+        return [_wrap_unknown_extensions(value) for value in node]
     if not isinstance(node, dict):
         return node
     if _is_unknown_extension(node.get("@type")):
-        check_unknown(node["@type"].removeprefix(_TYPES))
         fields = {key: value for key, value in node.items() if key != "@type"}
         return {"@type": _TYPED_STRUCT, "type_url": node["@type"], "value": fields}
-    return {key: _wrap_unknown_extensions(value, check_unknown) for key, value in node.items()}
+    return {key: _wrap_unknown_extensions(value) for key, value in node.items()}
 
 
 def _is_unknown_extension(kind: object) -> bool:
@@ -118,23 +113,15 @@ def custom_cluster(cluster: Cluster) -> Message:
     return message
 
 
-def custom_listener(listener: Listener, envoy_types: frozenset[str]) -> Message:
-    """Translate a custom listener. One for calls from the mesh gets its TLS and intentions. Raises CustomError.
-
-    `envoy_types` are the types and names of the extensions that the Envoy says it has.
-    """
+def custom_listener(listener: Listener) -> Message:
+    """Translate a custom listener. One for calls from the mesh gets its TLS and intentions. Raises CustomError."""
     default_chain = listener.chains[0]
+    message = parse_message(listener.custom, listener_pb2.Listener, allows_unknown_extensions=True)
     if default_chain.tls is None:
-        return parse_message(listener.custom, listener_pb2.Listener, lambda name: None)
-    # An Envoy that lacks an extension would reject this listener, and keep the earlier one with its intentions.
-    message = parse_message(listener.custom, listener_pb2.Listener, partial(_require_extension, envoy_types))
-    fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
-    chains = (*message.filter_chains, *fallback)
-    if envoy_types:
-        for filter_ in (*message.listener_filters, *_list_filters(chains)):
-            _require_extension(envoy_types, _identify_extension(filter_))
+        return message
     authorization = custom_authorization(listener)
-    for chain in chains:
+    fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
+    for chain in (*message.filter_chains, *fallback):
         has_manager = any(filter_.typed_config.Is(_HTTP.DESCRIPTOR) for filter_ in chain.filters)
         reads_http = has_manager and not listener.authorizes_connections
         callers = admitted_identities(authorization) if authorization is not None and not reads_http else ()
@@ -142,30 +129,6 @@ def custom_listener(listener: Listener, envoy_types: frozenset[str]) -> Message:
         if authorization is not None:
             _insert_authorization(chain, authorization, reads_http, listener.normalization)
     return message
-
-
-def _require_extension(envoy_types: frozenset[str], name: str) -> None:
-    if name not in envoy_types:
-        raise CustomError(f"this Envoy has no extension {name[:200]}")
-
-
-def _list_filters(chains: Iterable[Message]) -> Iterator[Message]:
-    """Yield the network filters of chains, and the HTTP filters in them that Envoy may not skip."""
-    for chain in chains:
-        for filter_ in chain.filters:
-            yield filter_
-            if filter_.typed_config.Unpack(manager := _HTTP()):
-                yield from (item for item in manager.http_filters if not item.is_optional)
-
-
-def _identify_extension(filter_: Message) -> str:
-    """Return the type by which Envoy finds a filter, or else its name."""
-    config, wrapper = filter_.typed_config, typed_struct_pb2.TypedStruct()
-    name = str(config.TypeName())
-    if name.endswith(".TypedStruct"):  # Those of `xds` and `udpa` have the same fields.
-        wrapper.ParseFromString(config.value)
-        name = wrapper.type_url.rpartition("/")[2]
-    return name if name and not name.startswith("google.protobuf.") else str(filter_.name)
 
 
 def custom_authorization(listener: Listener) -> Authorization | None:

@@ -95,13 +95,12 @@ def translate_snapshot(
     taps: tuple[TapFilter, ...] = (),
     admin: Address | None = None,
     counts_traffic: bool = False,
-    envoy_types: frozenset[str] = frozenset(),
 ) -> Resources:
     """Return all resources of an Envoy for a snapshot, with logs of the live requests in `taps`.
 
     Parts that cannot be translated, such as invalid custom configuration or features that the Envoy is too old for, are
     left out, and `problem` is called with the reason. Such a route table is replaced by one that rejects all requests.
-    `admin` is the Envoy's admin interface, if it must not connect to that. `envoy_types` are those of its extensions.
+    `admin` is the Envoy's admin interface, if it must not connect to that.
     """
     charge(50 * (len(snapshot.clusters) + len(snapshot.listeners) + len(snapshot.routes)))
     charge(sum(len(server.names) for server in snapshot.name_servers))
@@ -135,8 +134,7 @@ def translate_snapshot(
         listener = listener_with_groups(listener, envoy_version)
         if naming.is_detection(listener.name):  # Logs and extensions are in the chains that lead to it.
             return _translate_listener(listener, admissions, Telemetry(), (), (), release, counted_kind)
-        types = envoy_types if listener.custom else frozenset()  # Other listeners are the same for all builds.
-        return _translate_listener(listener, admissions, telemetry, extensions, combined, release, counted_kind, types)
+        return _translate_listener(listener, admissions, telemetry, extensions, combined, release, counted_kind)
 
     tables_by_name = {table.name: table for table in snapshot.routes}
     clusters_by_name = {cluster.name: cluster for cluster in snapshot.clusters}
@@ -317,17 +315,16 @@ def _encode_listener(
     combined: tuple[Extension, ...],
     release: Release,
     counted_kind: str | None,
-    envoy_types: frozenset[str] = frozenset(),
 ) -> Resource:
     """Translate a listener. `counted_kind` is the kind of its proxy, if that counts traffic."""
-    message = custom_listener(listener, envoy_types) if listener.custom else listener_message(listener, telemetry)
+    message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
     message.name = listener.name
     add_caller_metadata(message, listener, telemetry, extensions)
     apply_extensions(message, listener, extensions)
     apply_combined(message, listener, telemetry, combined, release)
     is_counted = counted_kind is not None and add_counting(message, listener, counted_kind)
     if listener.custom:
-        return _encode(listener.name, message, release)
+        return _encode(listener.name, message, release)._replace(is_custom_public=listener.chains[0].tls is not None)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
     return _encode(listener.name, message, release)._replace(layout=layout)

@@ -17,6 +17,7 @@ them. The exceptions are modules that Envoy still has after a reconnect, and the
 
 Rejected resources are sent again when something other than endpoints has changed, since that may have been the reason,
 and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
+Envoy keeps their earlier versions meanwhile, unless those admit more: see `revocations`.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
@@ -24,6 +25,7 @@ from itertools import chain, compress
 from operator import attrgetter, not_
 
 from mesh.envoy.delta.messages import Request, Response
+from mesh.envoy.delta.revocations import Revocations, Substitute, no_substitute
 from mesh.envoy.delta.subscription import NO_NAMES, Subscription
 from mesh.envoy.resource import (
     CLUSTER,
@@ -68,7 +70,7 @@ class DeltaStream:
 
     __slots__ = (
         *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
-        *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected"),
+        *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected", "_revocations"),
     )
 
     def __init__(self, prefix: str) -> None:
@@ -78,6 +80,7 @@ class DeltaStream:
         self._is_undecided: Callable[[str], bool] = is_never_undecided
         self._subscriptions = {kind: Subscription(kind in _WILDCARD_KINDS) for kind in ORDER}
         """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
+        self._revocations = {kind: Revocations(self._subscriptions[kind]) for kind in (LISTENER, ROUTES)}
         self._is_idle = self._has_ever_rejected = False
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
@@ -88,7 +91,7 @@ class DeltaStream:
 
     @property
     def problems(self) -> dict[str, str]:
-        """Envoy's reasons for rejecting resources, by kind. It keeps its previous configuration."""
+        """Envoy's reasons for rejecting resources, by kind."""
         return {
             kind: subscription.problem for kind, subscription in self._subscriptions.items() if subscription.problem
         }
@@ -116,6 +119,8 @@ class DeltaStream:
         for state in self._subscriptions.values():
             if state.outdated or state.pending or state.pending_nonce or state.obsolete or state.rejected:
                 return False
+        if any(self._revocations.values()):
+            return False
         listeners, clusters = self._subscriptions[LISTENER], self._subscriptions[CLUSTER]
         return listeners.was_sent and clusters.was_sent and not (self._is_resuming or self._is_idle)
 
@@ -135,6 +140,10 @@ class DeltaStream:
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and state.version(listener.name) == listener.version
 
+    def has_listener(self, name: str) -> bool:
+        """Return whether Envoy has, or was sent, any version of a listener."""
+        return self._subscriptions[LISTENER].version(name) is not None
+
     def has_route_table(self, name: str) -> bool:
         """Return whether Envoy has, or was sent, any version of a route table."""
         return self._subscriptions[ROUTES].version(name) is not None
@@ -143,6 +152,10 @@ class DeltaStream:
         """Return whether a listener may have caused the last rejection, which usually names it."""
         state = self._subscriptions[LISTENER]
         return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
+
+    def announce_revocation(self, kind: str, name: str, substitute: Substitute = no_substitute) -> None:
+        """Note that a listener or a route table of the next target may admit less than the version that Envoy has."""
+        self._revocations[kind].announce(name, substitute)
 
     def set_target(self, target: Resources, undecided: Callable[[str], bool] = is_never_undecided) -> None:
         """Set the resources that Envoy is to have from now on.
@@ -160,6 +173,9 @@ class DeltaStream:
             if not state.is_active and self.has_rejections:  # A rejected resource may be the first to name these.
                 has_changed |= kind != ENDPOINTS and bool(changed_names(state.resources, resources))
             has_changed |= state.set_resources(resources) and kind != ENDPOINTS
+        for revocations in self._revocations.values():
+            if revocations:
+                revocations.handle_target()
         if not self.has_rejections:
             return
         for state in self._subscriptions.values():
@@ -188,10 +204,12 @@ class DeltaStream:
         state = self._subscriptions.get(request.kind)
         if state is None:
             return
-        is_first = not state.is_known
+        is_first, revocations = not state.is_known, self._revocations.get(request.kind)
         if is_first:
             state.is_known = True
             state.activate(request.subscribe, request.known)
+            if revocations:
+                revocations.drop_needless()
             self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
             is_resumed = self._awaits_routes or (request.kind == LISTENER and bool(request.known))
             self._awaits_routes = is_resumed and not self._subscriptions[ROUTES].is_known
@@ -204,6 +222,8 @@ class DeltaStream:
                 self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
                 self._has_ever_rejected = True
             state.handle_ack(request.nonce, request.problem)
+            if revocations:
+                revocations.handle_ack(request.nonce, request.problem is not None)
             if request.problem is not None and self._target is not None:
                 _drop_obsolete_rejections(state)
         if state.is_wildcard:
@@ -245,6 +265,9 @@ class DeltaStream:
         if self._is_resuming:
             self._is_resuming = self._lacks_endpoints(self._target)
         result: list[Response] = []
+        for kind, revocations in self._revocations.items():
+            if revocations and not self._subscriptions[kind].pending_nonce and (name := revocations.find_due()):
+                result.append(self._respond_alone(kind, name))
         for kind, state in self._subscriptions.items():
             has_work = state.outdated or state.pending or state.obsolete or (state.is_wildcard and not state.was_sent)
             if not (has_work and state.is_active):
@@ -356,14 +379,33 @@ class DeltaStream:
         return any(name in wanted and clusters.version(name) is not None for name in unanswered)
 
     def _respond(self, kind: str, resources: tuple[Resource, ...], removed: list[str]) -> Response:
-        self._count += 1
-        names, nonce = tuple(map(_NAME, resources)), f"{self._prefix}{self._count}"
+        names, nonce = tuple(map(_NAME, resources)), self._next_nonce()
         self._subscriptions[kind].note_response(nonce, names, removed)
+        if kind in self._revocations:  # Envoy ignores the removal of a route table.
+            self._revocations[kind].note_response(nonce, names, removed if kind == LISTENER else ())
         if kind == CLUSTER:
             # Envoy creates a changed cluster again, which waits for endpoints that it does not always request again.
             endpoints = self._subscriptions[ENDPOINTS]
             endpoints.pending = endpoints.pending.union(endpoints.select_requested(names)) or NO_NAMES
         return Response(kind, resources, tuple(removed), nonce)
+
+    def _respond_alone(self, kind: str, name: str) -> Response:
+        """Return the next step of a revocation. After a substitute or a removal, the target is offered again."""
+        state, nonce = self._subscriptions[kind], self._next_nonce()
+        resource = self._revocations[kind].take_step(name, nonce)
+        if resource is None:
+            state.note_response(nonce, (), (name,))
+            return Response(kind, (), (name,), nonce)
+        if resource is state.resources.get(name):
+            state.note_response(nonce, (name,), ())
+        else:
+            state.note_response(nonce, (), ())
+            state.replace_versions((name,), _UNKNOWN)
+        return Response(kind, (resource,), (), nonce)
+
+    def _next_nonce(self) -> str:
+        self._count += 1
+        return f"{self._prefix}{self._count}"
 
 
 def _drop_obsolete_rejections(state: Subscription) -> None:

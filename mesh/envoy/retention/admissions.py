@@ -56,6 +56,8 @@ class Admission(Part, frozen=True):
     fallbacks: tuple[str, ...] = ()
     is_delegated: bool = False
     """Whether it leads to another proxy, which decides."""
+    route_table: str = ""
+    """The table that has its rules for requests, without the prefix of an owner."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -121,6 +123,7 @@ def _describe_outbound(
         isinstance(proxy, HttpProxy),
         destinations=() if "*" in destinations else destinations,
         fallbacks=(*fallbacks, f"{outbound_stats(PASSTHROUGH_CLUSTER)} 0"),
+        route_table=proxy.routes if isinstance(proxy, HttpProxy) else "",
     )
 
 
@@ -150,7 +153,16 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
         table, routes = _table_of(proxy, tables), tuple[RouteAccess, ...]()
         if listener.direction == "outbound":  # A gateway's hosts move between its chains as certificates come and go.
             purposes, routes = (*purposes, f"{table.name} {tls is None}"), _list_route_access(table)
-        return Admission(purposes, True, table.authorization, tuple(guards), roots, routes=routes, fallbacks=fallbacks)
+        return Admission(
+            purposes,
+            True,
+            table.authorization,
+            tuple(guards),
+            roots,
+            routes=routes,
+            fallbacks=fallbacks,
+            route_table=table.name,
+        )
     if isinstance(proxy, UdpTunnel):
         guards.append(f"failing {proxy.is_failing}")
     elif not (proxy.clusters or proxy.by_server_name):

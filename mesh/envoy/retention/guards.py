@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from envoy.config.listener.v3 import listener_components_pb2
-from envoy.config.route.v3 import route_components_pb2
+from envoy.config.route.v3 import route_components_pb2, route_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from envoy.service.discovery.v3 import discovery_pb2
 
@@ -37,6 +37,11 @@ def list_http_guards(encoded: bytes) -> tuple[tuple[str, str], ...]:
 def find_route_table(encoded: bytes) -> str:
     """Return the name of the route table that a chain waits for, or ""."""
     return next((table for table, _ in _list_http_filters(listener_components_pb2.FilterChain.FromString(encoded))), "")
+
+
+def encode_empty_table(name: str) -> Resource:
+    """Return a route table without routes, which admits no request."""
+    return encode_resource(name, route_pb2.RouteConfiguration(name=name))
 
 
 def disable_removed_guards(target: Resources, retired: Iterable[RetiredChain], owner: str) -> dict[str, Resource]:

@@ -14,9 +14,9 @@ from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
 from mesh.envoy.retention.admissions import ListenerLayout
 from mesh.envoy.retention.chains import handover_resource
-from mesh.envoy.retention.guards import disable_removed_guards, find_route_table
+from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
 from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state
-from mesh.envoy.retention.transitions import Transition, change_listener, list_chains, move_listener
+from mesh.envoy.retention.transitions import Transition, change_listener, list_chains, move_listener, renew_chains
 from mesh.traffic.observations import REPORT_INTERVAL
 
 LONG_DRAIN = 600.0
@@ -106,6 +106,13 @@ class _Listener:
         if len(kept) < len(state.retired):
             self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
 
+    def encode_substitute(self, name: str, epoch: int) -> Resource | None:
+        """Return what Envoy may have while it rejects this state, if anything."""
+        if self.accepted is None:
+            return None
+        state = renew_chains(self.accepted, self.state.layout, epoch)
+        return None if state is None else Room().encode(name, state)
+
 
 class ChainHistory:
     """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
@@ -182,6 +189,9 @@ class ChainHistory:
             self._plain = target[LISTENER], self._plain[1]  # The same objects compare at once.
             return {**target, LISTENER: self._plain[1]}
         self._plain = None
+        for name, item in target[LISTENER].items():
+            if item.is_custom_public:
+                self._delta.announce_revocation(LISTENER, name)
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
         added = [name for name in layouts if name not in self._listeners or self._listeners[name].state.successor]
         moved = [
@@ -219,8 +229,22 @@ class ChainHistory:
         if listener and listener.transition and (listener.state.body, listener.state.layout) == (body, layout):
             return
         transition = change_listener(listener.state if listener else None, self._epochs[name], layout, body)
+        may_revoke = transition.epoch != self._epochs[name]
+        if listener is None and self._delta.has_listener(name):  # What that version admits is unknown.
+            may_revoke = not all(admission.is_delegated for _, admission in layout.chains)
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
+        if may_revoke:
+            self._announce_revocation(name)
+
+    def _announce_revocation(self, name: str) -> None:
+        """Keep Envoy from going on with the earlier listener or its route tables, should it reject the new ones."""
+        listener = self._listeners[name]
+        layout = listener.state.layout
+        self._delta.announce_revocation(LISTENER, name, partial(listener.encode_substitute, name, self._epochs[name]))
+        for table in {admission.route_table for _, admission in layout.chains if admission.route_table}:
+            owned = naming.owned_name(layout.owner, table) if layout.owner else table
+            self._delta.announce_revocation(ROUTES, owned, partial(encode_empty_table, owned))
 
     def _handle_removal(
         self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float
@@ -238,6 +262,8 @@ class ChainHistory:
             self._epochs[name] += 1
             return False
         transition = move_listener(state, self._epochs[name], successor, layouts[successor])
+        if transition.epoch != self._epochs[name]:
+            self._delta.announce_revocation(LISTENER, name)
         self._epochs[name] = transition.epoch
         if transition.state != state:
             listener.apply(transition, now)

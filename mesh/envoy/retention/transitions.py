@@ -59,6 +59,27 @@ def move_listener(state: ListenerState, epoch: int, successor: str, layout: List
     return Transition(moved, epoch + has_revoked, removed=dict(state.layout.chains).keys())
 
 
+def renew_chains(accepted: ListenerState, rejected: ListenerLayout, epoch: int) -> ListenerState | None:
+    """Return an earlier state in a new epoch, if with today's routes it admits no more than a rejected listener.
+
+    Its open connections then end, and the callers that are still allowed can go on.
+    """
+    if not accepted.body or accepted.successor:
+        return None
+    authorizations = {admission.route_table: admission.authorization for _, admission in rejected.chains}
+    chains = []
+    for chain, admission in accepted.layout.chains:
+        if admission.is_http and admission.authorization is not None:
+            if not admission.route_table or admission.route_table not in authorizations:
+                return None
+            admission = msgspec.structs.replace(admission, authorization=authorizations[admission.route_table])
+        chains.append((chain, admission))
+    epochs = tuple((chain, epoch) for chain, admission in chains if not admission.is_delegated)
+    state = ListenerState(msgspec.structs.replace(accepted.layout, chains=tuple(chains)), accepted.body, epochs)
+    _, has_revoked = _find_allowed(state, rejected)
+    return None if has_revoked else state
+
+
 def list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:
     """Yield the current chains, and then the retired ones."""
     yield from state.layout.chains

@@ -14,6 +14,7 @@ from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
 from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
+from mesh.envoy.retention.guards import encode_empty_table
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
@@ -31,18 +32,20 @@ class Envoy(World):
 
     version, is_shared, now, problem, pod = "", False, 0.0, None, None
     requests_routes = True
+    rejected_text = None
+    """It rejects each response with a resource that contains these bytes."""
 
     def __init__(self):
         super().__init__()
         self.default_allow, self.listeners, self.responses = False, {}, []
         self.reconnect()
 
-    def reconnect(self, versions=None):
+    def reconnect(self, versions=None, routes=None):
         versions = versions or {name: item.version for name, item in self.listeners.items()}
         self.delta = DeltaStream("a")
         self.history = ChainHistory(self.delta)
         self.delta.receive(Request(LISTENER, known=versions))
-        self.delta.receive(Request(ROUTES))
+        self.delta.receive(Request(ROUTES, tuple(routes or ()), known=routes or {}))
         self.history.restore(versions)
 
     async def update(self, **entry):
@@ -60,8 +63,10 @@ class Envoy(World):
         while responses := self.delta.responses():
             self.responses += responses
             for response in responses:
-                self.delta.receive(Request(response.kind, nonce=response.nonce, problem=self.problem))
-                if response.kind == LISTENER and self.problem is None:
+                is_invalid = self.rejected_text and any(self.rejected_text in x.encoded for x in response.resources)
+                problem = "invalid" if is_invalid else self.problem
+                self.delta.receive(Request(response.kind, nonce=response.nonce, problem=problem))
+                if response.kind == LISTENER and problem is None:
                     self.listeners |= {item.name: item for item in response.resources}
                     self.listeners = {key: item for key, item in self.listeners.items() if key not in response.removed}
                     if self.requests_routes:
@@ -297,6 +302,57 @@ async def test_a_listener_is_not_taken_for_accepted_because_a_rejection_names_on
     envoy.problem = None
     await envoy.update()
     assert envoy.chains() == before
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("reconnects", [False, True])
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_a_rejected_listener_keeps_its_connections_until_a_right_is_taken_away(protocol, reconnects, is_shared):
+    envoy = await start(protocol, is_shared=is_shared, rejected_text=b"StdoutAccessLog")
+    inbound, outbound = envoy.chains("public"), envoy.chains("db")
+    await envoy.update(**LOGS)
+    if reconnects:
+        envoy.reconnect()
+    await envoy.allow("shop", "batch")
+    assert envoy.delta.problems and envoy.chains() == inbound | outbound
+
+    for name in ("batch", "audit"):
+        if reconnects:
+            envoy.reconnect()
+        await envoy.allow(name)
+        assert envoy.delta.problems and envoy.chains("db") == outbound
+        assert inbound.isdisjoint(envoy.chains()) and bool(envoy.chains("public")) == (protocol == "http")
+        inbound = envoy.chains("public")
+
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    await envoy.update()
+    assert envoy.chains("public")
+
+
+async def test_a_denial_does_not_fail_with_another_listener_that_envoy_rejects():
+    envoy = await start(rejected_text=b"db:127.0.0.1:9000")
+    inbound = envoy.chains("public")
+    await envoy.write(**LOGS)
+    await envoy.allow("batch")
+    assert envoy.chains("public") and inbound.isdisjoint(envoy.chains())
+    assert not any(response.removed for response in envoy.responses)
+
+
+async def test_a_rejected_listener_with_a_new_guard_is_not_served_without_it():
+    envoy = await start("http", rejected_text=b"request:respond()")
+    await envoy.update(**lua("request:respond()"))
+    assert not envoy.chains("public")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_a_rejected_route_table_is_emptied_after_a_change_while_envoy_was_away(is_shared):
+    envoy = await start("http", is_shared=is_shared, rejected_text=b"batch")
+    known = {name: table.version for name, table in envoy.target[ROUTES].items()}
+    envoy.reconnect(routes=known)
+    await envoy.allow("batch")
+    tables = [table for response in envoy.responses if response.kind == ROUTES for table in response.resources]
+    (name,) = {table.name for table in tables}
+    assert [table for table in tables if b"batch" not in table.encoded] == [encode_empty_table(name)]
 
 
 def test_a_wider_block_of_destinations_admits_all_of_a_narrower_one():

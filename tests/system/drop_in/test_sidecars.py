@@ -367,7 +367,7 @@ def test_a_public_listener_with_an_unknown_filter_does_not_keep_earlier_intentio
     server.put("agent/service/register", fields | {"Name": sidecar["Service"], "Proxy": proxy, "Check": PASSING})
     server.write_entry("service-intentions", stock, Sources=[{"Name": till, "Action": "deny"}])
     until(lambda: ask(port)[0] != 200, 25)
-    assert "this Envoy has no extension" in str(server.get(f"agent/connect/proxy-status/{sidecar['ID']}"))
+    until(lambda: "mysql_proxy" in str(server.get(f"agent/connect/proxy-status/{sidecar['ID']}")))
 
 
 @pytest.mark.usefixtures("lictor_only")

@@ -1,0 +1,108 @@
+"""Makes sure that an Envoy does not keep a listener or a route table that admits more than its successor.
+
+Envoy keeps the earlier version of a resource that it rejects, and may apply nothing else of that response. So a change
+that takes a right away is followed until Envoy accepts something in its place; each rejection leads to the next `Step`.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from enum import IntEnum
+
+from mesh.envoy.delta.subscription import Subscription
+from mesh.envoy.resource import Resource
+
+Substitute = Callable[[], Resource | None]
+"""Returns a resource that Envoy should accept, and that admits no more than the rejected one; None if there is none."""
+
+
+def no_substitute() -> None:
+    """The `Substitute` of a resource that can only be removed."""
+
+
+class Step(IntEnum):
+    """What Envoy is sent."""
+
+    WITH_OTHERS = 0
+    """The resource or its removal, in an ordinary response."""
+    ALONE = 1
+    """The resource in a response of its own, as another one may have been the reason."""
+    SUBSTITUTE = 2
+    REMOVAL = 3
+
+
+@dataclass(slots=True)
+class _Revocation:
+    substitute: Substitute
+    step: Step = Step.WITH_OTHERS
+    nonce: str = ""
+    """That of the response for this step, once it is sent."""
+
+
+class Revocations:
+    """The changes of one kind of resource that take a right away, and that Envoy has not accepted yet."""
+
+    __slots__ = ("_announced", "_open", "_subscription")
+
+    def __init__(self, subscription: Subscription) -> None:
+        self._subscription = subscription
+        self._announced: dict[str, Substitute] = {}
+        self._open: dict[str, _Revocation] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._open or self._announced)
+
+    def announce(self, name: str, substitute: Substitute) -> None:
+        """Note that a resource of the next target may admit less than the version that Envoy has."""
+        self._announced[name] = substitute
+
+    def handle_target(self) -> None:
+        """Begin to follow what was announced, now that the subscription has its target."""
+        for name, substitute in self._announced.items():
+            if self._may_be_outdated(name):
+                self._open[name] = _Revocation(substitute)
+        self._announced.clear()
+        self.drop_needless()
+
+    def drop_needless(self) -> None:
+        """Forget the changes that were never sent, if Envoy has turned out to have no other version."""
+        unsent = [name for name, item in self._open.items() if item.step is Step.WITH_OTHERS and not item.nonce]
+        for name in unsent:
+            if not self._may_be_outdated(name):
+                del self._open[name]
+
+    def _may_be_outdated(self, name: str) -> bool:
+        return not self._subscription.is_active or self._subscription.outdated.get(name) is not None
+
+    def note_response(self, nonce: str, names: Collection[str], removed: Collection[str]) -> None:
+        """Note an ordinary response. Each of the `removed` takes away all that its resource has admitted."""
+        for name in self._open.keys() & names:
+            if self._open[name].step is Step.WITH_OTHERS:
+                self._open[name].nonce = nonce
+        for name in removed:
+            self._open[name] = _Revocation(no_substitute, nonce=nonce)
+
+    def handle_ack(self, nonce: str, is_rejection: bool) -> None:
+        """Handle Envoy's ACK or NACK of a response."""
+        for name in [name for name, item in self._open.items() if item.nonce == nonce]:
+            item = self._open[name]
+            if is_rejection and item.step is not Step.REMOVAL:
+                item.step, item.nonce = Step(item.step + 1), ""
+            else:
+                del self._open[name]
+
+    def find_due(self) -> str | None:
+        """Return the name of a resource that needs a response of its own."""
+        due = (name for name, item in self._open.items() if item.step is not Step.WITH_OTHERS and not item.nonce)
+        return next(due, None)
+
+    def take_step(self, name: str, nonce: str) -> Resource | None:
+        """Return what the response with a nonce has for a due resource; None stands for its removal."""
+        item, wanted = self._open[name], self._subscription.resources.get(name)
+        item.nonce = nonce
+        if item.step is Step.ALONE and wanted is not None:
+            return wanted
+        if item.step is not Step.REMOVAL and (substitute := item.substitute()) is not None:
+            item.step = Step.SUBSTITUTE
+            return substitute
+        item.step = Step.REMOVAL
+        return None

@@ -1,0 +1,178 @@
+"""Envoy keeps the earlier version of what it rejects. A caller that is denied meanwhile must not pass."""
+
+import http.client
+import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.mesh import Mesh, ask
+from tests.support.process import dev_agent, free_ports
+from tests.support.waiting import until
+from tests.system.drop_in.web_server import serve
+
+TCP_PROXY = "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
+
+
+@pytest.fixture
+def agent(tmp_path):
+    with dev_agent(tmp_path / "agent", ports={"grpc": free_ports(1)[0]}) as agent:
+        yield agent
+
+
+class Shop:
+    """The service `stock`, which `till` and `audit` may call."""
+
+    def __init__(self, agent, mesh, protocol, port=0):
+        self.agent, self.protocol = agent, protocol
+        self.write("service-defaults", "stock", Protocol=protocol)
+        self.allow("till", "audit")
+        mesh.service("stock", port=port)
+        self.ports = dict(zip(("till", "audit"), free_ports(2), strict=True))
+        for name, port in self.ports.items():
+            mesh.service(name, proxy={"Upstreams": [{"DestinationName": "stock", "LocalBindPort": port}]})
+        until(lambda: self.passes("till") and self.passes("audit"), 30)
+
+    def write(self, kind, name, **fields):
+        self.agent.json("PUT", "/v1/config", {"Kind": kind, "Name": name, **fields})
+
+    def allow(self, *names):
+        sources = [{"Name": name, "Action": "allow"} for name in names]
+        self.write("service-intentions", "stock", Sources=[*sources, {"Name": "*", "Action": "deny"}])
+
+    def passes(self, caller):
+        try:
+            return ask(self.ports[caller]) == (200, "stock")
+        except (OSError, http.client.HTTPException):
+            return False
+
+    def keeps(self, caller, is_passing):
+        """Return whether a caller's requests have one result for a while."""
+        results = set()
+        for _ in range(20):
+            results.add(self.passes(caller))
+            time.sleep(0.05)
+        return results == {is_passing}
+
+    def status(self):
+        return json.dumps(self.agent.json("GET", "/v1/agent/connect/proxy-status/stock-sidecar-proxy"))
+
+    def customize(self, stat_prefix, port=0, **changes):
+        """Register the sidecar again, with a custom public listener."""
+        sidecar = self.agent.json("GET", "/v1/agent/service/stock-sidecar-proxy")
+        forward = {"@type": TCP_PROXY, "stat_prefix": stat_prefix, "cluster": "local_app"}
+        listener = {
+            "name": "own",
+            "address": {"socket_address": {"address": "0.0.0.0", "port_value": port or sidecar["Port"]}},
+            "filter_chains": [{"filters": [{"name": "forward", "typed_config": forward}]}],
+        }
+        fields = {name: sidecar[name] for name in ("ID", "Kind", "Port", "Address")}
+        fields["Proxy"] = sidecar["Proxy"] | {"Config": {"envoy_public_listener_json": json.dumps(listener)}}
+        fields["Check"] = {"TTL": "1h", "Status": "passing"}
+        self.agent.json("PUT", "/v1/agent/service/register", fields | {"Name": sidecar["Service"]} | changes)
+
+    def break_logs(self, path):
+        self.write("proxy-defaults", "global", AccessLogs={"Enabled": True, "Type": "file", "Path": str(path)})
+        until(lambda: path.name in self.status())
+
+    def override(self, kind, path, value):
+        patch = {"ResourceFilter": {"ResourceType": kind, "TrafficDirection": "inbound"}, "Op": "add", "Path": path}
+        arguments = {"ProxyType": "connect-proxy", "Patches": [patch | {"Value": value}]}
+        extension = {"Name": "builtin/property-override", "Arguments": arguments}
+        self.write("service-defaults", "stock", Protocol=self.protocol, EnvoyExtensions=[extension])
+
+
+@pytest.fixture
+def mesh(agent, tmp_path):
+    with Mesh(agent, tmp_path / "mesh") as mesh:
+        yield mesh
+
+
+def test_a_rejected_tcp_listener_closes_its_port_only_once_a_right_is_taken_away(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "tcp")
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    shop.allow("till", "audit", "batch")
+    assert shop.keeps("till", True)
+
+    shop.allow("audit")
+    until(lambda: shop.keeps("till", False))
+    assert "calls.log" in shop.status()
+
+    (tmp_path / "missing").mkdir()
+    until(lambda: shop.passes("audit"), 60)
+    assert shop.keeps("till", False)
+
+
+def test_a_rejected_http_listener_ends_open_requests_and_serves_the_allowed(agent, mesh, tmp_path):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def respond(request):
+        if request.path == "/slow":
+            has_begun.set()
+            may_end.wait()
+        request.reply = b"stock"
+        return 200
+
+    program = mesh.enter_context(serve(respond))
+    callers = mesh.enter_context(ThreadPoolExecutor())
+    mesh.callback(may_end.set)
+    shop = Shop(agent, mesh, "http", program.server_port)
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    slow = callers.submit(ask, shop.ports["till"], "/slow")
+    until(has_begun.is_set)
+    shop.allow("audit")
+    assert slow.result()[0] == 503  # A time-out would be 504.
+    until(lambda: shop.keeps("till", False))
+    until(lambda: shop.keeps("audit", True))
+    assert "calls.log" in shop.status()
+
+
+def test_a_rejected_route_table_refuses_all_only_once_a_right_is_taken_away(agent, mesh):
+    shop = Shop(agent, mesh, "http")
+    shop.override("route", "/request_headers_to_remove", [":path"])
+    until(lambda: "may not be removed" in shop.status())
+    assert shop.keeps("till", True)
+
+    shop.allow("audit")
+    until(lambda: shop.keeps("till", False))
+    assert "may not be removed" in shop.status()
+
+    shop.write("service-defaults", "stock", Protocol="http")
+    until(lambda: shop.passes("audit"))
+    assert shop.keeps("till", False)
+
+
+def test_a_change_of_protocol_that_envoy_rejects_does_not_freeze_the_rules_for_requests(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "http")
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    shop.write("service-defaults", "stock", Protocol="tcp")
+    shop.allow("audit")
+    until(lambda: shop.keeps("till", False))
+
+
+def test_a_port_is_closed_although_envoy_refuses_the_response_that_removes_it(agent, mesh):
+    """For a value outside the limits of its API, Envoy applies nothing of a response."""
+    shop = Shop(agent, mesh, "tcp")
+
+    def list_listeners():
+        return ask(mesh.admin["stock"], "/listeners")[1]
+
+    assert "public_listener" in list_listeners()
+    shop.customize("own", 70000, Port=free_ports(1)[0])
+    until(lambda: "70000" in shop.status() and "public_listener" not in list_listeners())
+
+
+def test_a_rejected_custom_listener_does_not_leave_the_earlier_one(agent, mesh):
+    shop = Shop(agent, mesh, "tcp")
+    shop.customize("own")
+    until(lambda: shop.passes("till") and "tcp.own." in ask(mesh.admin["stock"], "/stats")[1])
+    shop.customize("")
+    until(lambda: "StatPrefix" in shop.status())
+    shop.allow("audit")
+    until(lambda: shop.keeps("till", False))
+
+    shop.customize("own")
+    until(lambda: shop.passes("audit"))
+    assert shop.keeps("till", False)
