@@ -51,7 +51,7 @@ from model.acl.authorizer import Authorizer
 from model.errors import ClusterUnavailable, RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import format_address, go_text, lookup_text
-from model.kinds import CONNECT_PROXY, NODE_MAINTENANCE, EntryKind
+from model.kinds import CONNECT_PROXY, GATEWAY_KINDS, NODE_MAINTENANCE, EntryKind
 from model.namespaces import qualified
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.base import Empty
@@ -92,11 +92,18 @@ async def check(request: ApiRequest) -> dict[str, object]:
         for key, service in agent.local.services.items()
         if service.kind == CONNECT_PROXY and service.proxy is not None
     }
+    gateways = {
+        key: qualified(service.id, key.namespace)
+        if authz.within(key.namespace).service_read(service.service)
+        else HIDDEN_SERVICE
+        for key, service in agent.local.services.items()
+        if service.kind in GATEWAY_KINDS
+    }
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
         facts, snapshot_agents, backup_age, restricts_proxy_code, loopback, spiffe = await asyncio.gather(
-            collect_facts(agent, members, sidecars, sees_nodes),
+            collect_facts(agent, members, sidecars, gateways, sees_nodes),
             _find_snapshot_agents(request),
             _find_backup_age(request),
             _find_proxy_code_gate(request),
@@ -169,9 +176,13 @@ async def _find_orphans(agent: AgentContext) -> set[ScopedID]:
 
 
 async def collect_facts(
-    agent: AgentContext, members: Sequence[Member], sidecars: Mapping[ScopedID, str], may_name: bool
+    agent: AgentContext,
+    members: Sequence[Member],
+    sidecars: Mapping[ScopedID, str],
+    gateways: Mapping[ScopedID, str],
+    may_name: bool,
 ) -> Facts:
-    """Probe everything at once. `sidecars` has the service of each registered sidecar.
+    """Probe everything at once. `sidecars` has the service of each registered sidecar, `gateways` their names.
 
     `may_name`: whether the explanation for a missing leader may name servers.
     """
@@ -223,7 +234,7 @@ async def collect_facts(
         certificates=certificates + (await find_invalid_authorities(agent) if unavailability == "" else []),
         idle_sidecars=[service for proxy, service in sidecars.items() if agent.proxies.reads_http(proxy) is None],
         sidecars=len(sidecars),
-        sidecar_problems=_find_sidecar_problems(agent, sidecars),
+        sidecar_problems=_find_proxy_problems(agent, {**sidecars, **gateways}),
         grpc_problem=_find_grpc_problem(config),
         security=await collect_security(agent, has_leader=unavailability == ""),
         joining=JoinFacts(agent.join_failure, gossip.name_conflict, absent, attached_to, config.gossip.segment),
@@ -276,10 +287,10 @@ def _is_tls_failure(agent: AgentContext, server: Member, reason: str) -> bool:
     return uses_tls and any(word in reason for word in ("EOF", "reset", "closed", "shutdown", "broken pipe"))
 
 
-def _find_sidecar_problems(agent: AgentContext, sidecars: Mapping[ScopedID, str]) -> dict[str, str]:
+def _find_proxy_problems(agent: AgentContext, proxies: Mapping[ScopedID, str]) -> dict[str, str]:
     """Return the first problem of each running proxy, by its service."""
     found = {}
-    for proxy, service in sidecars.items():
+    for proxy, service in proxies.items():
         state = agent.proxy_inspector.state(proxy)
         problems = [*(state.refused or {}).values(), *(state.problems or ())]
         if state.running and (problems or not state.complete):
