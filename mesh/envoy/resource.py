@@ -53,8 +53,8 @@ class Resource(NamedTuple):
     """Whether it is only for an Envoy that has no version yet: another agent may have given it the real one."""
     layout: "ListenerLayout | None" = None
     """That of a listener with filter chains, unless it is a custom one."""
-    is_custom_public: bool = False
-    """Whether it is a custom listener for calls from the mesh. Any change of it may take a right away."""
+    decides_access: bool = False
+    """Whether it is a listener that admits connections itself, and does not only lead to other proxies."""
 
     def __repr__(self) -> str:  # It may hold a key.
         return f"Resource({self.name!r}, {self.version[:16]!r}, {len(self.encoded)} bytes)"

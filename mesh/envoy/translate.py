@@ -324,7 +324,7 @@ def _encode_listener(
     apply_combined(message, listener, telemetry, combined, release)
     is_counted = counted_kind is not None and add_counting(message, listener, counted_kind)
     if listener.custom:
-        return _encode(listener.name, message, release)._replace(is_custom_public=listener.chains[0].tls is not None)
+        return _encode(listener.name, message, release)._replace(decides_access=listener.chains[0].tls is not None)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
     return _encode(listener.name, message, release)._replace(layout=layout)

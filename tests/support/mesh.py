@@ -62,6 +62,7 @@ class Mesh(ExitStack):
         self._folder = folder
         self.admin: dict[str, int] = {}
         """The port of Envoy's admin interface, by the ID of the service."""
+        self.envoys: dict[str, subprocess.Popen[bytes]] = {}
 
     def service(self, name: str, ident: str = "", port: int = 0, proxy: Any = None, **more: Any) -> Service:
         """Start a service with its sidecar, whose check passes at once."""
@@ -91,6 +92,7 @@ class Mesh(ExitStack):
         log = self.enter_context((self._folder / f"{ident}.log").open("ab"))
         process = subprocess.Popen([*command, "--disable-hot-restart"], env=env, stdout=log, stderr=log)
         self.callback(_end, process)
+        self.envoys[ident] = process
         return process
 
     def log(self, ident: str) -> str:

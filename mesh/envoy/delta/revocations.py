@@ -2,6 +2,9 @@
 
 Envoy keeps the earlier version of a resource that it rejects, and may apply nothing else of that response. So a change
 that takes a right away is followed until Envoy accepts something in its place; each rejection leads to the next `Step`.
+
+Envoy may also apply a part of a response that it rejects. After a reconnect it presents only the versions that it has
+acknowledged, so what that part admits would be unknown. Listeners that decide on access are therefore sent again alone.
 """
 
 from collections.abc import Callable, Collection
@@ -32,7 +35,8 @@ class Step(IntEnum):
 
 @dataclass(slots=True)
 class _Revocation:
-    substitute: Substitute
+    substitute: Substitute | None
+    """None if the change takes no right away, and only needs an answer of its own."""
     step: Step = Step.WITH_OTHERS
     nonce: str = ""
     """That of the response for this step, once it is sent."""
@@ -64,14 +68,14 @@ class Revocations:
         self.drop_needless()
 
     def drop_needless(self) -> None:
-        """Forget the changes that were never sent, if Envoy has turned out to have no other version."""
+        """Forget the changes that were never sent, if Envoy has turned out not to need them."""
         unsent = [name for name, item in self._open.items() if item.step is Step.WITH_OTHERS and not item.nonce]
         for name in unsent:
             if not self._may_be_outdated(name):
                 del self._open[name]
 
     def _may_be_outdated(self, name: str) -> bool:
-        return not self._subscription.is_active or self._subscription.outdated.get(name) is not None
+        return not self._subscription.is_active or name in self._subscription.outdated
 
     def note_response(self, nonce: str, names: Collection[str], removed: Collection[str]) -> None:
         """Note an ordinary response. Each of the `removed` takes away all that its resource has admitted."""
@@ -81,19 +85,27 @@ class Revocations:
         for name in removed:
             self._open[name] = _Revocation(no_substitute, nonce=nonce)
 
-    def handle_ack(self, nonce: str, is_rejection: bool) -> None:
-        """Handle Envoy's ACK or NACK of a response."""
+    def handle_ack(self, nonce: str, names: Collection[str], is_rejection: bool) -> None:
+        """Handle Envoy's ACK or NACK of a response with some resources."""
         for name in [name for name, item in self._open.items() if item.nonce == nonce]:
             item = self._open[name]
-            if is_rejection and item.step is not Step.REMOVAL:
+            if is_rejection and item.substitute is not None and item.step is not Step.REMOVAL:
                 item.step, item.nonce = Step(item.step + 1), ""
             else:
                 del self._open[name]
+        if is_rejection and len(names) > 1:
+            for resource in filter(None, map(self._subscription.resources.get, names)):
+                if resource.decides_access:
+                    self._open.setdefault(resource.name, _Revocation(None, Step.ALONE))
 
     def find_due(self) -> str | None:
         """Return the name of a resource that needs a response of its own."""
-        due = (name for name, item in self._open.items() if item.step is not Step.WITH_OTHERS and not item.nonce)
-        return next(due, None)
+        for name, item in list(self._open.items()):
+            if item.substitute is None and name not in self._subscription.resources:
+                del self._open[name]
+            elif item.step is not Step.WITH_OTHERS and not item.nonce:
+                return name
+        return None
 
     def take_step(self, name: str, nonce: str) -> Resource | None:
         """Return what the response with a nonce has for a due resource; None stands for its removal."""
@@ -101,7 +113,7 @@ class Revocations:
         item.nonce = nonce
         if item.step is Step.ALONE and wanted is not None:
             return wanted
-        if item.step is not Step.REMOVAL and (substitute := item.substitute()) is not None:
+        if item.step is not Step.REMOVAL and item.substitute and (substitute := item.substitute()):
             item.step = Step.SUBSTITUTE
             return substitute
         item.step = Step.REMOVAL

@@ -70,7 +70,7 @@ class DeltaStream:
 
     __slots__ = (
         *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
-        *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected", "_revocations"),
+        *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected", "_revocations", "_has_reconnected"),
     )
 
     def __init__(self, prefix: str) -> None:
@@ -81,7 +81,7 @@ class DeltaStream:
         self._subscriptions = {kind: Subscription(kind in _WILDCARD_KINDS) for kind in ORDER}
         """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
         self._revocations = {kind: Revocations(self._subscriptions[kind]) for kind in (LISTENER, ROUTES)}
-        self._is_idle = self._has_ever_rejected = False
+        self._is_idle = self._has_ever_rejected = self._has_reconnected = False
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
         self._awaits_routes = False
@@ -140,9 +140,10 @@ class DeltaStream:
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and state.version(listener.name) == listener.version
 
-    def has_listener(self, name: str) -> bool:
-        """Return whether Envoy has, or was sent, any version of a listener."""
-        return self._subscriptions[LISTENER].version(name) is not None
+    def may_hide_listener(self, name: str) -> bool:
+        """Return whether Envoy may have a listener from an earlier stream, of which it has presented no version."""
+        state = self._subscriptions[LISTENER]
+        return self._has_reconnected and state.is_known and state.version(name) is None
 
     def has_route_table(self, name: str) -> bool:
         """Return whether Envoy has, or was sent, any version of a route table."""
@@ -208,6 +209,7 @@ class DeltaStream:
         if is_first:
             state.is_known = True
             state.activate(request.subscribe, request.known)
+            self._has_reconnected |= bool(request.known)
             if revocations:
                 revocations.drop_needless()
             self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
@@ -221,9 +223,9 @@ class DeltaStream:
             if request.problem is not None and not self.has_rejections:
                 self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
                 self._has_ever_rejected = True
-            state.handle_ack(request.nonce, request.problem)
-            if revocations:
-                revocations.handle_ack(request.nonce, request.problem is not None)
+            names = state.handle_ack(request.nonce, request.problem)
+            if revocations is not None:
+                revocations.handle_ack(request.nonce, names, request.problem is not None)
             if request.problem is not None and self._target is not None:
                 _drop_obsolete_rejections(state)
         if state.is_wildcard:

@@ -195,8 +195,8 @@ class Subscription:
             self.earlier_responses = (*self.earlier_responses[-_MAX_EARLIER:], (self.pending_nonce, self._sent_names))
             self.pending_nonce, self._sent_names = "", ()
 
-    def handle_ack(self, nonce: str, problem: str | None) -> None:
-        """Handle Envoy's ACK or NACK of a response."""
+    def handle_ack(self, nonce: str, problem: str | None) -> tuple[str, ...]:
+        """Handle Envoy's ACK or NACK of a response; returns the names of the resources in that."""
         if nonce == self.pending_nonce:
             names, self.pending_nonce, self._sent_names, self.earlier_responses = self._sent_names, "", (), ()
         else:
@@ -206,6 +206,7 @@ class Subscription:
             self.set_rejected(self.rejected.union(names))
         elif self.rejected:
             self.set_rejected(self.rejected.difference(names))
+        return names
 
     def set_rejected(self, names: frozenset[str]) -> None:
         """Replace the rejected resources; without any there is no problem."""

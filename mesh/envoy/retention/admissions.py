@@ -75,6 +75,11 @@ class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
     owner: str = ""
     """Its proxy, in an Envoy that has several."""
 
+    @property
+    def decides_access(self) -> bool:
+        """Whether some chain does not leave the decision to another proxy."""
+        return not all(admission.is_delegated for _, admission in self.chains)
+
 
 def describe_admissions(
     listener: Listener, tables: Mapping[str, RouteTable], clusters: Mapping[str, Cluster]

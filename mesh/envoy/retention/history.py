@@ -25,6 +25,8 @@ UNUSED_AFTER = 60.0
 """Seconds of Envoy's reports without an open connection, after which a retired chain is removed."""
 MIN_CHAINS, MIN_BYTES = 32, 512 << 10
 """The room of a listener for retired chains; a large one has room for twice its current ones."""
+_UNUSED_EPOCH = 1 << 33
+"""Above those that are counted up from 0, or from a checksum."""
 
 
 @dataclass(slots=True)
@@ -190,7 +192,7 @@ class ChainHistory:
             return {**target, LISTENER: self._plain[1]}
         self._plain = None
         for name, item in target[LISTENER].items():
-            if item.is_custom_public:
+            if item.decides_access and item.layout is None:  # Any change of a custom one may take a right away.
                 self._delta.announce_revocation(LISTENER, name)
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
         added = [name for name in layouts if name not in self._listeners or self._listeners[name].state.successor]
@@ -228,10 +230,11 @@ class ChainHistory:
         listener = self._listeners.get(name)
         if listener and listener.transition and (listener.state.body, listener.state.layout) == (body, layout):
             return
+        if listener is None and not self._epochs[name] and self._delta.may_hide_listener(name):
+            self._epochs[name] = _UNUSED_EPOCH  # What it has admitted is unknown, so its connections end.
         transition = change_listener(listener.state if listener else None, self._epochs[name], layout, body)
-        may_revoke = transition.epoch != self._epochs[name]
-        if listener is None and self._delta.has_listener(name):  # What that version admits is unknown.
-            may_revoke = not all(admission.is_delegated for _, admission in layout.chains)
+        # Envoy may have a version of a listener that has no history.
+        may_revoke = layout.decides_access if listener is None else transition.epoch != self._epochs[name]
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
         if may_revoke:

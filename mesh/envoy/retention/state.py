@@ -135,7 +135,7 @@ def _encode(name: str, state: ListenerState, has_body: bool | None) -> Resource:
         follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
         suffix = _SEPARATOR + ("" if has_body is None else _describe(state, has_body))
         resource = join_resource(name, _digest(state) + suffix, LISTENER, _assemble(state))
-        known[name, has_body] = resource._replace(comes_last=follows_routes)
+        known[name, has_body] = resource._replace(comes_last=follows_routes, decides_access=state.layout.decides_access)
     return known[name, has_body]
 
 

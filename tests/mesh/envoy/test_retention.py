@@ -338,6 +338,17 @@ async def test_a_denial_does_not_fail_with_another_listener_that_envoy_rejects()
     assert not any(response.removed for response in envoy.responses)
 
 
+@pytest.mark.parametrize("is_rejected", [False, True])
+async def test_a_listener_of_which_envoy_presents_no_version_loses_its_connections(is_rejected):
+    """An earlier release may have sent it only together with one that Envoy rejected."""
+    envoy = await start("http")
+    envoy.rejected_text = b"public_listener" if is_rejected else None
+    inbound = envoy.chains("public")
+    envoy.reconnect({name: item.version for name, item in envoy.listeners.items() if name.startswith("db")})
+    await envoy.allow("batch")
+    assert inbound and inbound.isdisjoint(envoy.chains()) and bool(envoy.chains("public")) != is_rejected
+
+
 async def test_a_rejected_listener_with_a_new_guard_is_not_served_without_it():
     envoy = await start("http", rejected_text=b"request:respond()")
     await envoy.update(**lua("request:respond()"))

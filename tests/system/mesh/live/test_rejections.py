@@ -2,6 +2,9 @@
 
 import http.client
 import json
+import re
+import signal
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.mesh import Mesh, ask
-from tests.support.process import dev_agent, free_ports
+from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
 from tests.system.drop_in.web_server import serve
 
@@ -18,18 +21,24 @@ TCP_PROXY = "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.T
 
 @pytest.fixture
 def agent(tmp_path):
-    with dev_agent(tmp_path / "agent", ports={"grpc": free_ports(1)[0]}) as agent:
+    words = ["-server", "-bootstrap", f"-data-dir={tmp_path / 'data'}"]
+    agent = Agent(tmp_path / "agent", words, {"ports": {"grpc": free_ports(1)[0]}})
+    agent.start()
+    try:
+        agent.ready()
         yield agent
+    finally:
+        agent.stop()
 
 
 class Shop:
     """The service `stock`, which `till` and `audit` may call."""
 
-    def __init__(self, agent, mesh, protocol, port=0):
+    def __init__(self, agent, mesh, protocol, port=0, proxy=None):
         self.agent, self.protocol = agent, protocol
         self.write("service-defaults", "stock", Protocol=protocol)
         self.allow("till", "audit")
-        mesh.service("stock", port=port)
+        mesh.service("stock", port=port, proxy=proxy)
         self.ports = dict(zip(("till", "audit"), free_ports(2), strict=True))
         for name, port in self.ports.items():
             mesh.service(name, proxy={"Upstreams": [{"DestinationName": "stock", "LocalBindPort": port}]})
@@ -176,3 +185,39 @@ def test_a_rejected_custom_listener_does_not_leave_the_earlier_one(agent, mesh):
     shop.customize("own")
     until(lambda: shop.passes("audit"))
     assert shop.keeps("till", False)
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+def test_a_listener_that_came_with_a_rejected_one_is_known_after_a_restart(agent, mesh, tmp_path, protocol):
+    """Envoy applies it, but presents only the versions of responses that it has acknowledged."""
+    taken = mesh.enter_context(socket.create_server(("127.0.0.1", 0)))
+    upstream = {"DestinationName": "db", "LocalBindPort": taken.getsockname()[1]}
+    shop = Shop(agent, mesh, protocol, proxy={"Upstreams": [upstream]})
+    agent.json("PUT", "/v1/agent/check/pass/stock-proxy-up")  # Only a reported status outlives a restart.
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    agent.stop()
+    agent.start()
+    until(lambda: "calls.log" in shop.status() and shop.passes("till"))
+    assert shop.keeps("till", True)
+
+    envoy = mesh.envoys["stock"]
+    envoy.send_signal(signal.SIGSTOP)
+    try:
+        agent.stop()
+        agent.start()
+        agent.ready()
+        shop.allow("audit")
+    finally:
+        envoy.send_signal(signal.SIGCONT)
+    until(lambda: shop.keeps("till", False))
+    until(lambda: shop.keeps("audit", protocol == "http"))
+
+
+def test_check_names_the_rejection_of_a_gateway(agent, mesh, tmp_path):
+    gateway = {"Name": "exit", "Kind": "terminating-gateway", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+    agent.json("PUT", "/v1/agent/service/register", gateway)
+    mesh.envoy("exit", "-proxy-id=exit", "-gateway=terminating")
+    until(lambda: ask(mesh.admin["exit"], "/ready")[0] == 200)
+    logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "missing" / "calls.log")}
+    agent.json("PUT", "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
+    until(lambda: re.search(r"(?s)the proxy of exit: .*calls\.log", agent.cli("check").stdout))
