@@ -288,13 +288,14 @@ def _is_tls_failure(agent: AgentContext, server: Member, reason: str) -> bool:
 
 
 def _find_proxy_problems(agent: AgentContext, proxies: Mapping[ScopedID, str]) -> dict[str, str]:
-    """Return the first problem of each running proxy, by its service."""
+    """Return what each running proxy rejects, or else its first problem, by its service."""
     found = {}
     for proxy, service in proxies.items():
         state = agent.proxy_inspector.state(proxy)
-        problems = [*(state.refused or {}).values(), *(state.problems or ())]
+        problems = list((state.refused or {}).values()) or list(state.problems or ())[:1]
         if state.running and (problems or not state.complete):
-            problem = problems[0][:MAX_OUTPUT] if problems else "it is still waiting for its configuration"
+            texts = (" ".join(text[:MAX_OUTPUT].split()) for text in problems)
+            problem = "; ".join(texts) or "it is still waiting for its configuration"
             found[service] = "the reason needs service:read" if service == HIDDEN_SERVICE else problem
     return found
 

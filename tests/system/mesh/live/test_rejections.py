@@ -221,3 +221,10 @@ def test_check_names_the_rejection_of_a_gateway(agent, mesh, tmp_path):
     logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "missing" / "calls.log")}
     agent.json("PUT", "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
     until(lambda: re.search(r"(?s)the proxy of exit: .*calls\.log", agent.cli("check").stdout))
+
+
+def test_check_names_the_rejections_of_each_kind(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "http")
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    shop.override("route", "/request_headers_to_remove", [":path"])
+    until(lambda: re.search(r"the proxy of stock: .*calls\.log.*may not be removed", agent.cli("check").stdout))
