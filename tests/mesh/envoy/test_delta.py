@@ -568,7 +568,7 @@ def test_a_stream_that_is_up_to_date_holds_nothing_for_shared_resources() -> Non
         tracemalloc.stop()
         return size
 
-    assert measure(2000) < 2 * measure(20)
+    assert measure(2000) < measure(20) + 2000 * 4  # Less than a pointer for each name.
 
 
 @pytest.mark.parametrize(("kind", "awaited"), [(CLUSTER, ENDPOINTS), (LISTENER, ROUTES), (LISTENER, FILTER)])
