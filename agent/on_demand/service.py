@@ -91,6 +91,8 @@ class OnDemandService:
         for address in list(self._listeners):
             self._close_listener(address)
         await self._tasks.close()
+        if self.state in (State.STARTING, State.STOPPING):  # Nothing waits for its command any more.
+            self.state = State.ASLEEP
 
     # The program
 

@@ -281,7 +281,8 @@ def test_no_call_fails_under_random_load_with_a_restarted_agent_and_a_lost_leade
 
 
 def test_without_the_block_it_is_an_ordinary_service_again(world):
-    world.wait_for_sleep("envoy-tcp")
+    for name in KINDS:  # A stop command may still be running.
+        world.wait_for_sleep(name)
     pid = (world.agent.folder / "data/on-demand/activator.pid").read_text().strip()
     world.configure([{key: value for key, value in item.items() if key != "on_demand"} for item in world.definitions])
     until(lambda: {kind: row["Status"] for kind, row in world.checks("envoy-tcp").items()} == {"http": "critical"})
