@@ -22,6 +22,7 @@ import ctypes
 import itertools
 import multiprocessing
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -269,15 +270,19 @@ class Network:
             host.heal()
 
 
+def is_abandoned(path: Path) -> bool:
+    """Return whether a namespace or a cgroup has the name of a run whose process is gone."""
+    match = re.fullmatch(rf"{PREFIX}-(\d+)-.*", path.name)
+    return match is not None and not Path("/proc", match[1]).exists()
+
+
 def sweep() -> None:
     """Remove the namespaces of runs whose process is gone, and their files in /etc."""
     folder = Path("/run/netns")
-    for path in folder.glob(f"{PREFIX}-*-*") if folder.exists() else ():
-        number = path.name.split("-")[1]
-        if number.isdigit() and not Path("/proc", number).exists():
-            with contextlib.suppress(OSError):
-                _run("ip", "netns", "delete", path.name)
-            shutil.rmtree(FILES / path.name, ignore_errors=True)
+    for path in filter(is_abandoned, folder.iterdir()) if folder.exists() else ():
+        with contextlib.suppress(OSError):
+            _run("ip", "netns", "delete", path.name)
+        shutil.rmtree(FILES / path.name, ignore_errors=True)
 
 
 class SmallDisk:

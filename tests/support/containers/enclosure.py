@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import secrets
 import shlex
 import subprocess
 from collections.abc import Iterator
@@ -11,9 +10,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.netns import PREFIX
+from tests.support.cgroups import child_cgroup
 from tests.support.tools import need_namespaces, need_program, need_root
-from tests.support.waiting import until
 
 CGROUPS = Path("/sys/fs/cgroup")
 _INIT = r"""
@@ -94,29 +92,10 @@ def enclosure(folder: Path) -> Iterator[tuple[str, ...]]:
 
 @contextlib.contextmanager
 def _make_cgroups() -> Iterator[list[Path]]:
-    name, made = f"{PREFIX}-{os.getpid()}-{secrets.token_hex(2)}", []
-    with contextlib.ExitStack() as undo:
-        for parent in list_own_cgroups():
-            _sweep(parent)
-            made.append(child := parent / name)
-            child.mkdir()
-            undo.callback(until, lambda child=child: _remove(child), what=f"{child} to be empty")
+    with contextlib.ExitStack() as stack:
+        made = [stack.enter_context(child_cgroup(parent)) for parent in list_own_cgroups()]
+        for child in made:
             for file in (child / "cpuset.cpus", child / "cpuset.mems"):
                 if file.exists():
-                    file.write_text((parent / file.name).read_text())
+                    file.write_text((child.parent / file.name).read_text())
         yield made
-
-
-def _sweep(parent: Path) -> None:
-    """Remove the cgroups of runs that were killed."""
-    for path in parent.glob(f"{PREFIX}-*-*"):
-        if not Path("/proc", path.name.split("-")[1]).exists():
-            with contextlib.suppress(OSError):
-                _remove(path)
-
-
-def _remove(cgroup: Path) -> bool:
-    """Raises OSError while it or one below it has processes."""
-    for path, _, _ in os.walk(cgroup, topdown=False):
-        os.rmdir(path)
-    return True

@@ -1,15 +1,14 @@
 """A network, a cgroup and a BPF file system that exist only for one test or benchmark of the balancer."""
 
-import secrets
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from tests.support.cgroups import child_cgroup
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent
 from tests.support.tools import lacking, need_root
-from tests.support.waiting import until
 
 
 class Host:
@@ -51,19 +50,11 @@ def own_host(folder: Path) -> Iterator[Host]:
     if not roots or "\tbpf\n" not in Path("/proc/filesystems").read_text():
         lacking("needs cgroup v2 and eBPF")
     present = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
-    cgroup, mount = Path(roots[0] + present, f"lictor-test-{secrets.token_hex(6)}"), folder / "bpf"
-    with ports_of_its_own(), ExitStack() as stack:
+    mount = folder / "bpf"
+    with ports_of_its_own(), child_cgroup(Path(roots[0] + present)) as cgroup, ExitStack() as stack:
         mount.mkdir()
-        cgroup.mkdir()
-        stack.callback(until, lambda: _remove(cgroup))
         command = ["unshare", "--mount", "sh", "-c", 'mount -t bpf bpf "$0" && echo && exec cat', str(mount)]
         holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         stack.callback(holder.kill)
         assert holder.stdout is not None and holder.stdout.readline(), "cannot mount a BPF file system"
         yield Host(folder, cgroup, Path(f"/proc/{holder.pid}/root{mount}/lictor"))
-
-
-def _remove(cgroup: Path) -> bool:
-    for directory in (*filter(Path.is_dir, cgroup.iterdir()), cgroup):
-        directory.rmdir()
-    return True
