@@ -15,6 +15,7 @@ from mesh.snapshot.compose import Composition, OwnPart, compose
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Registration
 from mesh.snapshot.parts import Snapshot
+from mesh.snapshot.peer_paths import PathHistory
 from model.kinds import GATEWAY_KINDS
 from model.structs.catalog import NodeService
 
@@ -48,6 +49,7 @@ class ProxySnapshotHandle(ChangeCounter):
         self.own_token: OwnToken | None = None
         """That of the built-in proxy which has last asked for it."""
         self.own_part: OwnPart | None = None
+        self.peer_paths = PathHistory()
         self.calls: Set[SharedCalls] = frozenset()
         """The shared parts that its last composition has asked for."""
         self.reader: str | None = None

@@ -356,6 +356,8 @@ class ProxySnapshots:
             self._composer.release(follower, {item for item in follower.sources if not isinstance(item, SharedCalls)})
             return
         follower.changed.clear()
+        loop = asyncio.get_running_loop()
+        registration = registration._replace(peer_paths=handle.peer_paths.list_keepable(loop.time()))
         answers = self._read(handle, follower.sources)
         while True:
             composition = await compose_or_offload(handle, registration, answers)
@@ -386,6 +388,9 @@ class ProxySnapshots:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.origin = (registration, token) if registration.pod is None else None  # A Pod ends with its last one.
+        handle.peer_paths.record(composition.peer_paths, loop.time())
+        if (deadline := handle.peer_paths.next_deadline) is not None:
+            self._composer.compose_later(follower, deadline - loop.time())
         handle.update(composition.snapshot)
 
     def _read(self, handle: ProxySnapshotHandle, dependencies: Iterable[Dependency[Any]]) -> Results:

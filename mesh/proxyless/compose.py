@@ -41,7 +41,7 @@ class DialedTarget(NamedTuple):
 def compose_credentials(registration: Registration, results: Results) -> Composition:
     """Compose the snapshot with a program's certificate, and the roots of all peers."""
     draft = _start(registration, results)
-    peers = draft.require(PeerRoots("", draft.datacenter, namespace=draft.namespace)) or ()
+    peers = draft.require(PeerRoots(draft.datacenter, namespace=draft.namespace)) or ()
     draft.peers.update((bundle.peer, bundle) for bundle in peers)
     return _finish(draft, draft.require(Identity(registration.service.service, namespace=draft.namespace)))
 

@@ -12,9 +12,10 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
 from mesh.policies.rules import derive, named_ports, with_early_denials, with_loose_claims, with_policies
 from mesh.policies.selection import Policies, Workload, workload_of
-from mesh.snapshot.dependencies import Entry, KeysAddress, PeerRoots
+from mesh.snapshot.dependencies import CallingPeers, Entry, KeysAddress, PeerAccess
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import Cluster, Endpoint
+from mesh.snapshot.parts import Cluster, Endpoint, TrustBundle
+from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.feature_gates import STRICT_INTENTIONS
 from model.go.json import to_json
@@ -44,8 +45,7 @@ def compose_authorization(
         rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
     if draft.registration.default_allow and draft.registration.reads_http:
         rules, audit_rules = _deny_early(draft, rules), audit_rules and _deny_early(draft, audit_rules)
-    bundles = draft.require(PeerRoots(service, draft.datacenter, namespace=namespace)) or ()
-    peers = [bundle for bundle in bundles if bundle.roots]
+    peers, relayed = _list_calling_peers(draft, ServiceRef(service, namespace))
     draft.peers.update((peer.peer, peer) for peer in peers)
     authorization = Authorization(
         service,
@@ -59,11 +59,27 @@ def compose_authorization(
         has_namespaces=has_namespaces,
         provider_order=provider_names if is_ordered else (),
         audit_rules=audit_rules,
-        relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in bundles if not bundle.roots),
+        relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in relayed),
         further_ports_only=tuple(peer.peer for peer in peers if peer.further_ports_only),
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
     return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization
+
+
+def _list_calling_peers(draft: Draft, service: ServiceRef) -> tuple[list[TrustBundle], list[TrustBundle]]:
+    """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
+    access = draft.require(CallingPeers(service.name, draft.datacenter, namespace=service.namespace)) or PeerAccess()
+    at_default_port = (bundle for bundle in access.direct if not bundle.further_ports_only)
+    wanted = {PeerPath(service, False, bundle.peer): bundle for bundle in at_default_port}
+    wanted |= {PeerPath(service, True, bundle.peer): bundle for bundle in access.relayed}
+    draft.current_paths.update(wanted)
+    direct, relayed = {item.peer: item for item in access.direct}, {item.peer: item for item in access.relayed}
+    for path, bundle in wanted.items():
+        if path.peer not in access.consumers or path.opposite in wanted or not bundle.roots:
+            continue
+        if draft.keep_path(path.opposite):
+            (direct if path.is_relayed else relayed)[path.peer] = bundle
+    return list(direct.values()), list(relayed.values())
 
 
 def _deny_early(draft: Draft, rules: tuple[Rule, ...]) -> tuple[Rule, ...]:

@@ -24,6 +24,7 @@ from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, TrustBundle, WorkloadLabels
+from mesh.snapshot.peer_paths import PeerPaths
 from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
@@ -49,6 +50,7 @@ class OwnPart(NamedTuple):
     dependencies: frozenset[Dependency[Any]]
     results: tuple[object, ...]
     wanted_calls: SharedCalls | None
+    peer_paths: PeerPaths
 
 
 class Composition(NamedTuple):
@@ -61,6 +63,7 @@ class Composition(NamedTuple):
     dependencies: frozenset[Dependency[Any]]
     own: OwnPart | None = None
     """That of a transparent proxy, which stays the same when it may call another service."""
+    peer_paths: PeerPaths = PeerPaths()
 
 
 def compose(registration: Registration, results: Results, earlier: OwnPart | None = None) -> Composition:
@@ -69,7 +72,7 @@ def compose(registration: Registration, results: Results, earlier: OwnPart | Non
     if own is None or own.registration != registration or own.results != find_results(results, own.dependencies):
         own = _compose_own(registration, results)
     if own.wanted_calls is None:
-        return Composition(own.snapshot, own.dependencies)
+        return Composition(own.snapshot, own.dependencies, peer_paths=own.peer_paths)
     draft = Draft(registration, results)
     draft.missing = own.snapshot is None
     calls = require_calls(draft, own.wanted_calls)
@@ -81,7 +84,8 @@ def compose(registration: Registration, results: Results, earlier: OwnPart | Non
         "trust": (roots, *(bundle for _, bundle in sorted(bundles.items()))),
         "problems": tuple(dict.fromkeys((*own.snapshot.problems, *draft.problems, *calls.summary.problems))),
     }
-    return Composition(TransparentSnapshot(**fields, calls=calls), own.dependencies.union(draft.dependencies), own)
+    snapshot = TransparentSnapshot(**fields, calls=calls)
+    return Composition(snapshot, own.dependencies.union(draft.dependencies), own, own.peer_paths)
 
 
 def _compose_own(registration: Registration, results: Results) -> OwnPart:
@@ -101,7 +105,8 @@ def _compose_own(registration: Registration, results: Results) -> OwnPart:
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     snapshot = None if draft.missing or roots is None or leaf is None else _build_snapshot(draft, name, roots, leaf)
     dependencies = frozenset(draft.dependencies)
-    return OwnPart(registration, snapshot, dependencies, find_results(results, dependencies), draft.wanted_calls)
+    paths = PeerPaths(frozenset(draft.current_paths), frozenset(draft.kept_paths))
+    return OwnPart(registration, snapshot, dependencies, find_results(results, dependencies), draft.wanted_calls, paths)
 
 
 def _build_snapshot(draft: Draft, name: str, roots: TrustBundle, leaf: Leaf) -> Snapshot:

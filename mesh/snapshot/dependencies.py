@@ -82,7 +82,7 @@ from model.structs.intentions import (
 )
 from model.structs.namespace import NamespaceQuery, NamespaceStatus
 from model.structs.operator import IndexedFeatureNames
-from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
+from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery, PeeringTrustBundle
 from model.structs.queries import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
@@ -252,10 +252,32 @@ class NamespacesEnabled(Dependency[bool], frozen=True):
 
 
 class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
-    """The CA roots of the peers that may call a service, or of all peers if the service is "".
+    """The CA roots of all peers."""
 
-    A bundle without roots stands for a peer whose requests mesh gateways verify, and relay to the service.
+    method = "Peering.TrustBundles"
+    is_optional = True
+    datacenter: str
+
+    def request(self) -> Query:
+        return PeeringQuery(datacenter=self.datacenter)
+
+    def extract(self, reply: IndexedTrustBundles) -> tuple[TrustBundle, ...]:
+        return tuple(_convert_bundle(item) for item in reply.bundles or () if item.root_pems)
+
+
+class PeerAccess(NamedTuple):
+    """The peers that may connect to a service, and those whose requests mesh gateways verify and relay to it.
+
+    `consumers` are the names of the peers to which the service itself is exported.
     """
+
+    direct: tuple[TrustBundle, ...] = ()
+    relayed: tuple[TrustBundle, ...] = ()
+    consumers: tuple[str, ...] = ()
+
+
+class CallingPeers(Dependency[PeerAccess], frozen=True):
+    """The peers that may call a service."""
 
     method = "Peering.TrustBundles"
     is_optional = True
@@ -265,14 +287,14 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
     def request(self) -> Query:
         return PeeringQuery(name=self.service, datacenter=self.datacenter)
 
-    def extract(self, reply: IndexedTrustBundles) -> tuple[TrustBundle, ...]:
-        bundles = (item for item in reply.bundles or () if item.root_pems)
+    def extract(self, reply: IndexedTrustBundles) -> PeerAccess:
         restricted = reply.further_ports_only or ()
-        direct = (
-            TrustBundle(item.trust_domain, tuple(item.root_pems or ()), item.peer_name, item.peer_name in restricted)
-            for item in bundles
-        )
-        return *direct, *(TrustBundle(item.trust_domain, (), item.peer_name) for item in reply.relayed or ())
+        direct = (_convert_bundle(item, item.peer_name in restricted) for item in reply.bundles or () if item.root_pems)
+        return PeerAccess(tuple(direct), tuple(map(_convert_bundle, reply.relayed or ())), tuple(reply.consumers or ()))
+
+
+def _convert_bundle(bundle: PeeringTrustBundle, further_ports_only: bool = False) -> TrustBundle:
+    return TrustBundle(bundle.trust_domain, tuple(bundle.root_pems or ()), bundle.peer_name, further_ports_only)
 
 
 class Rules(NamedTuple):

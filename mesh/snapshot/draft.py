@@ -4,7 +4,7 @@ A composition continues when a result is missing, so that all its dependencies a
 Its parts are used only when nothing was missing.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, Literal, NamedTuple, TypeVar, cast
@@ -43,6 +43,7 @@ from mesh.snapshot.parts import (
     TrustBundle,
     UdpListener,
 )
+from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from mesh.wasm.references import Module
 from model.budget import charge
@@ -84,6 +85,7 @@ class Registration(NamedTuple):
     the one that lictor emulates. `has_ipv6`: whether connections by IPv6 may be redirected to the proxy, too.
     `locality` is where the proxy runs, if that is known. `recursors` are the DNS servers for names outside the mesh,
     for a proxy that may have to answer DNS requests, else None. For the sidecar of a `pod`, `service` is its main one.
+    `peer_paths` are those that the proxy is serving, and may keep.
     """
 
     service: NodeService
@@ -99,6 +101,7 @@ class Registration(NamedTuple):
     recursors: tuple[Endpoint, ...] | None = None
     pod: PodServices | None = None
     activator_ports: ActivatorPorts = ()
+    peer_paths: Set[PeerPath] = frozenset()
 
 
 class Unavailable(NamedTuple):
@@ -151,6 +154,8 @@ class Draft:
         self.certificates: dict[str, KeyPair] = {}
         self.peers: dict[str, TrustBundle] = {}
         """The CA roots of each peer whose services call or are called."""
+        self.current_paths: set[PeerPath] = set()
+        self.kept_paths: set[PeerPath] = set()
         self.extensions: list[Extension] = []
         self.modules: dict[str, Module] = {}
         self.wanted_calls: SharedCalls | None = None
@@ -179,9 +184,16 @@ class Draft:
         self.dependencies |= draft.dependencies  # Those of its upstreams.
         draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
         draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
-        draft.modules = self.modules
+        draft.modules, draft.current_paths, draft.kept_paths = self.modules, self.current_paths, self.kept_paths
         self.further.append(draft)
         return draft
+
+    def keep_path(self, path: PeerPath) -> bool:
+        """Keep a path of peers that the entries no longer ask for, if that is still possible."""
+        if path not in self.registration.peer_paths:
+            return False
+        self.kept_paths.add(path)
+        return True
 
     def ask(self, fact: CallerFact[T]) -> T:
         """Return the answer to a question about the proxy."""

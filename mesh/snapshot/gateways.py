@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh import naming
+from mesh.chains import L7_PROTOCOLS
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways, without_namespaces
 from mesh.load_balancers import HASHING
 from mesh.lookup import Lookup, WithoutNamespaces
@@ -53,6 +54,7 @@ from mesh.snapshot.parts import (
     TcpProxy,
     port_protocol,
 )
+from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import (
@@ -78,6 +80,7 @@ from model.structs.config_entries import (
     ExportedServicesConfigEntry,
     ServiceConsumer,
 )
+from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _DEFAULT_REQUEST_TIMEOUT = 15.0
@@ -248,17 +251,20 @@ def _compose_exports(
             continue
         target = find_peer_target(exported, lookup, datacenter, is_full)
         peers = sorted(calling_peers(exports, exported, target))
-        if is_full and has_routing(exported, lookup):
+        if exported in routers and not is_full:
+            draft.add_problem(f"service {exported}: its service-router applies to peers only with {FULL_EXPORTS}")
+        may_relay = is_full and has_routing(exported, lookup)
+        if may_relay or PeerPath(exported, is_relayed=True) in draft.registration.peer_paths:
             if (chain := draft.require(draft.local_chain(exported))) is None:
                 continue
-            if is_relayed(chain):
+            if _choose_path(draft, PeerPath(exported, may_relay and is_relayed(chain)), chain).is_relayed:
                 relays = list(compose_relay(draft, chain, exports, trust_domain))
                 ports = _compose_further_ports(draft, relays, target.service)
                 yield from (*relays, *ports)
                 if not ports:
                     continue
-        elif exported in routers:
-            draft.add_problem(f"service {exported}: its service-router applies to peers only with {FULL_EXPORTS}")
+        else:
+            draft.current_paths.add(PeerPath(exported, is_relayed=False))
         endpoints = _target_endpoints(draft, target) if peers else ()
         if endpoints == ():
             continue
@@ -269,6 +275,14 @@ def _compose_exports(
                 if len(target.shares) > 1:  # The policy `random` ignores weights.
                     cluster = msgspec.structs.replace(cluster, balancing=compose_balancing(None))
                 draft.add_cluster(cluster, endpoints)
+
+
+def _choose_path(draft: Draft, wanted: PeerPath, chain: CompiledDiscoveryChain) -> PeerPath:
+    """Return the path that the entries ask for, or for a while the earlier one; see `mesh.snapshot.peer_paths`."""
+    if chain.protocol in L7_PROTOCOLS and draft.keep_path(wanted.opposite):
+        return wanted.opposite
+    draft.current_paths.add(wanted)
+    return wanted
 
 
 def _compose_further_ports(draft: Draft, relays: Iterable[FilterChain], service: ServiceRef) -> list[FilterChain]:
@@ -387,7 +401,7 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     A peer defines the server name of a service at its gateways, which must end in its own trust domain.
     """
     datacenter = draft.datacenter
-    domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
+    domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots(datacenter)) or ()}
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
         dependency = Endpoints(service.name, datacenter, wan=True, peer=peer, namespace=service.namespace)
         instances = draft.instances(dependency)

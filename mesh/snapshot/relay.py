@@ -36,7 +36,7 @@ def compose_relay(
 ) -> Iterator[FilterChain]:
     """Yield a mesh gateway's filter chain for a relayed service, unless it lacks the identity or the peers' roots."""
     service = ServiceRef(chain.service_name, stored(chain.namespace))
-    consumers, known = consuming_peers(exports, service), draft.require(PeerRoots("", draft.datacenter)) or ()
+    consumers, known = consuming_peers(exports, service), draft.require(PeerRoots(draft.datacenter)) or ()
     bundles = {item.peer: item for item in known if item.peer in consumers and item.trust_domain != trust_domain}
     if is_marked(draft.service.proxy.config) and code_of_proxy(draft.service.proxy):
         draft.add_problem(f"peers cannot call {service}: this gateway has code that was written without mesh:write")

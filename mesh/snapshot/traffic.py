@@ -456,7 +456,7 @@ class _ChainTranslator:
             prioritize_endpoints(instances, self._draft.ask(OwnLocality())) if near_first else instances.endpoints
         )
         if target.peer:
-            bundles = self._draft.require(PeerRoots("", self._draft.datacenter, namespace=self._draft.namespace)) or ()
+            bundles = self._draft.require(PeerRoots(self._draft.datacenter, namespace=self._draft.namespace)) or ()
             self._draft.peers.update((bundle.peer, bundle) for bundle in bundles if bundle.peer == target.peer)
         outliers = self._options.outliers
         if outliers.max_ejection_percent is None and (has_failover or near_first or outliers != OutlierDetection()):

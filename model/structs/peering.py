@@ -161,6 +161,8 @@ class IndexedTrustBundles(Meta, frozen=True):
     """Those of the peers whose requests mesh gateways relay to the service."""
     further_ports_only: Annotated[list[str] | None, WIRE_OMIT] = None
     """The peers of `bundles` that may not connect to the service's default port."""
+    consumers: Annotated[list[str] | None, WIRE_OMIT] = None
+    """The peers to which the service itself is exported."""
 
 
 class PeeringTokenRequest(Wire, frozen=True):

@@ -112,7 +112,7 @@ def exported_service(
         for row in catalog.with_checks(instance for instance in instances if not instance.service.kind)
     ]
     offer = _offer_connections(store, service, peer, datacenter, trust_domain, watch, default_allow)
-    if is_full and (chain := find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)):
+    if chain := find_relay(store, service, datacenter, watch):
         sni = naming.peered_sni(service, peer, trust_domain)
         offer = _offer_requests(store, chain, sni, GatewayIdentity(trust_domain, datacenter), offer, watch)
     proxies = []
@@ -123,6 +123,13 @@ def exported_service(
     if not is_full:
         rows, proxies = list(map(without_details, rows)), list(map(without_details, proxies))
     return {name: rows, name + PROXY_SUFFIX: proxies}
+
+
+def find_relay(store: Store, service: ServiceRef, datacenter: str, watch: Watch) -> CompiledDiscoveryChain | None:
+    """Return the chain of an exported service if our gateways relay its requests."""
+    if not is_enabled(store, FULL_EXPORTS, watch):
+        return None
+    return find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)
 
 
 def _with_last_resort(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:

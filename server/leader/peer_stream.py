@@ -24,6 +24,7 @@ from eventloop.task_group import StaggeredTaskGroup
 from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
+from mesh.snapshot.peer_paths import CALLER_DELAY
 from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
@@ -56,7 +57,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service, find_redundant_spellings, without_details
+from server.leader.exports import exported_service, find_redundant_spellings, find_relay, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -364,13 +365,14 @@ class PeerStream:
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
+        is_direct = False
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, topics = await run_or_offload(lambda: self._encode_service(name, service))
+                resources, is_relayed, topics = await run_or_offload(lambda: self._encode_service(name, service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -382,6 +384,10 @@ class PeerStream:
                 continue
             finally:
                 concurrent_changes.end()
+            was_direct, is_direct = is_direct, not is_relayed
+            if was_direct and is_relayed:  # Callers will accept only the gateways, which must have moved by then.
+                await asyncio.sleep(CALLER_DELAY)
+                continue
             digests = {resource_name: _digest(value) for resource_name, value in resources.items()}
             if digests == sent:
                 watch.track(*topics)
@@ -394,15 +400,16 @@ class PeerStream:
                     await self._send_resource(SERVICE, resource_name, value)
             sent = digests
 
-    def _encode_service(self, name: str, service: ServiceRef) -> tuple[dict[str, bytes], frozenset[Topic]]:
-        """Return the encoded resources of a service that the peer may see, and the topics that they depend on."""
+    def _encode_service(self, name: str, service: ServiceRef) -> tuple[dict[str, bytes], bool, frozenset[Topic]]:
+        """Return a service's encoded resources for the peer, whether it is relayed, and the topics that were read."""
         context, watch = self._context, Watch()
         peer, datacenter, trust_domain = self._peering.name, context.datacenter, context.ca.trust_domain
         default_allow = context.acl.settings.allows_connections
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
         prefix = name.removesuffix(service.name)
         resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
-        return resources, frozenset(watch.topics)
+        is_relayed = find_relay(context.fsm.store, service, datacenter, watch) is not None
+        return resources, is_relayed, frozenset(watch.topics)
 
     # Imports
 

@@ -189,6 +189,7 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     return IndexedTrustBundles(
         bundles=[item for item in bundles if item.peer_name in callers.direct | callers.at_further_ports],
         further_ports_only=sorted(callers.at_further_ports) or None,
+        consumers=sorted(callers.consumers) or None,
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
         index=max(index, changed, callers.last_index),
     )

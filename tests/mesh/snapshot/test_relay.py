@@ -9,6 +9,7 @@ from mesh.policies.revocation import may_revoke
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
+from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, PathHistory
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
@@ -92,6 +93,55 @@ async def test_the_targets_of_a_router_are_reached_only_through_the_gateway(worl
     problems: list[str] = []
     translate_snapshot(gateway, problems.append)
     assert not problems
+
+
+async def export(world: World, *names: str) -> None:
+    lines = [{"Name": name, "Consumers": [{"Peer": "east"}]} for name in names]
+    await world.write(Kind="exported-services", Name="default", Services=lines)
+
+
+async def observe_paths(world: World, sidecar, seconds: float = 0.0) -> tuple:
+    """Let time pass; returns whether the gateway relays, and whether the sidecar accepts direct and relayed calls."""
+    world.now += seconds
+    for proxy_id in ("gw", sidecar.id):
+        world.peer_paths.setdefault(proxy_id, PathHistory())
+    return bool((await compose_gateway(world)).routes), *map(bool, await list_callers(world, sidecar))
+
+
+DIRECT, RELAYED = (False, True, False), (True, False, True)
+
+
+async def test_a_sidecar_accepts_a_path_before_the_gateway_takes_it_and_after_it_has_left_it(world) -> None:
+    web = await world.sidecar("web")
+    assert await observe_paths(world, web) == DIRECT
+    await route_to(world, NumRetries=1)
+    steps = 0, GATEWAY_DELAY / 2, GATEWAY_DELAY / 2, OVERLAP - GATEWAY_DELAY
+    passing, relaying = (False, True, True), (True, True, True)
+    assert [await observe_paths(world, web, step) for step in steps] == [passing, passing, relaying, RELAYED]
+    await switch_gate(world, False)
+    assert [await observe_paths(world, web, step) for step in steps] == [relaying, relaying, passing, DIRECT]
+
+
+async def test_a_new_export_of_a_routed_service_is_never_direct(world) -> None:
+    web = await world.sidecar("web")
+    await export(world, "other")
+    assert await observe_paths(world, web) == (False, False, False)
+    await route_to(world, NumRetries=1)
+    await export(world, "web")
+    assert await observe_paths(world, web) == RELAYED
+
+
+async def test_the_end_of_an_export_applies_at_once(world) -> None:
+    web, admin = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
+    await export(world, "web", "admin")
+    await observe_paths(world, web)
+    await route_to(world, Service="admin")
+    assert await observe_paths(world, admin) == (False, True, True)
+    await export(world, "web")
+    assert await list_callers(world, admin) == ((), EAST)
+    assert await list_callers(world, web) == (EAST, EAST)
+    await export(world, "other")
+    assert await observe_paths(world, web) == (False, False, False)
 
 
 async def test_no_server_name_chooses_a_cluster_with_the_gateways_identity(world) -> None:

@@ -18,6 +18,7 @@ from mesh.snapshot.compose import compose
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
+from mesh.snapshot.peer_paths import PathHistory
 from mesh.snapshot.proxy_agents import Agents, AgentsOfNodes
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
@@ -58,6 +59,9 @@ class World:
         self.default_allow = True
         self.has_ipv6 = False
         self.reads_http = True
+        self.now = 0.0
+        self.peer_paths: dict[str, PathHistory] = {}
+        """For the proxies, by ID, that are to remember their earlier snapshots."""
         self.recursors: tuple[Endpoint, ...] | None = None
         self.activator_ports: ActivatorPorts = ()
         self.modules: dict[str, ModuleState] = {}
@@ -155,6 +159,7 @@ class World:
             namespace=service.namespace,
             upstream_ids=upstreams_of(service),
         )
+        paths = self.peer_paths.get(service.id, PathHistory())
         registration = Registration(with_defaults(service, config), "10.0.0.9", "dc1", self.default_allow)._replace(
             has_ipv6=self.has_ipv6,
             reads_http=self.reads_http,
@@ -162,11 +167,13 @@ class World:
             recursors=self.recursors,
             pod=pod,
             activator_ports=self.activator_ports,
+            peer_paths=paths.list_keepable(self.now),
         )
         self.answers, calls = {}, dict[Dependency[Any], Any]()
         for _ in range(20):
             found = compose(registration, self.answers | calls)
             if found.snapshot is not None:
+                paths.record(found.peer_paths, self.now)
                 return found.snapshot.whole()
             for dependency in found.dependencies - self.answers.keys() - calls.keys():
                 if isinstance(dependency, SharedCalls):

@@ -10,6 +10,7 @@ from eventloop.tasks import Tasks
 from model.codec.wire import Wire
 from model.commands import CommandType
 from model.feature_gates import FULL_EXPORTS
+from model.structs.catalog import ServiceRef
 from model.structs.messages.peering_messages import PEERING
 from model.structs.peer_stream import ADDRESSES, BUNDLE, Nothing, Open, PeerMessage, ServerAddresses, encode
 from model.structs.peering import (
@@ -24,6 +25,7 @@ from model.structs.peering import (
 from rpc.grpc import client
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
+from server.leader import peer_stream
 from server.leader.peer_stream import PeerStream, change_peering
 from server.leader.peers import PeerStreams, trusted_roots
 from server.peering_port import STREAM
@@ -197,3 +199,23 @@ async def test_full_exports_trust_a_peer_of_the_own_domain_without_a_new_stream(
         await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
         await until_async(lambda: server.store.peerings.bundles.get("sibling"))
         assert not running.done()
+
+
+async def test_callers_learn_of_a_first_router_only_after_the_gateways(monkeypatch) -> None:
+    monkeypatch.setattr(peer_stream, "CALLER_DELAY", 3600)
+    server = await create_server(row := Peering(id="1", name="west"))
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
+    await put(server, Kind="service-defaults", Name="web", Protocol="http")
+    gateway = {"ID": "edge", "Service": "edge", "Kind": "mesh-gateway", "Port": 8443}
+    await server.call_wire("Catalog.Register", {"Node": "n", "Address": "10.0.0.9", "Service": gateway})
+    running, new = (PeerStream(server, row, mock.Mock()) for _ in range(2))
+    running._send_resource, new._send_resource = mock.AsyncMock(), mock.AsyncMock()
+    async with Tasks() as tasks:
+        tasks.start(running._export_service("web", ServiceRef("web")))
+        await until_async(lambda: running._send_resource.call_count == 2)
+        await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/a"}}}])
+        tasks.start(new._export_service("web", ServiceRef("web")))
+        await until_async(lambda: new._send_resource.call_count == 2)
+        await asyncio.sleep(4 * peer_stream.DEBOUNCE)
+        assert running._send_resource.call_count == 2
+        assert running._send_resource.call_args != new._send_resource.call_args

@@ -4,12 +4,15 @@ import http.client
 import os
 import socket
 import ssl
+import time
+from collections import Counter
 from contextlib import closing
 from typing import NamedTuple
 
 import pytest
 
 from mesh.naming import RELAYED_CALLER_HEADER
+from mesh.snapshot.peer_paths import OVERLAP
 from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import LICTOR, free_ports
 from tests.support.waiting import until
@@ -195,6 +198,32 @@ def test_a_pooled_connection_follows_a_first_router(exporter, ports):
     finally:
         exporter.server.call("DELETE", "config/service-router/late")
     until(lambda: answers(ports["late"], 5, "/admin") == {"late": 5})
+
+
+@pytest.mark.usefixtures("from_lictor")
+def test_no_call_fails_while_a_service_gets_its_first_router_and_loses_it(exporter, importer, ports, tmp_path):
+    far, results = exporter.server, Counter()
+    past_routes = f"late.default.far.internal.{trust_domain(far)}"
+
+    def call_past_routes():
+        return call_as(importer, "web", tmp_path, exporter.gateway_port, past_routes)
+
+    def call_until(condition):
+        until(lambda: results.update([call(ports["late"]) for _ in range(20)]) or condition(), interval=0)
+
+    def is_relayed():
+        return "x-routed" in exporter.services["late"].headers
+
+    until(lambda: call(ports["late"]) == (200, "late") and call_past_routes() == 200)
+    far.write_entry("service-router", "late", Routes=[route("/", "late", RequestHeaders={"Set": {"x-routed": "yes"}})])
+    try:
+        call_until(lambda: call_past_routes() in (0, 403))
+        call_until(is_relayed)
+    finally:
+        far.call("DELETE", "config/service-router/late")
+    end = time.monotonic() + OVERLAP + 2
+    call_until(lambda: time.monotonic() > end and not is_relayed())
+    assert results.keys() == {(200, "late")}
 
 
 @pytest.mark.usefixtures("ports")
