@@ -45,12 +45,14 @@ class _Usage:
 class _Listener:
     """The history of one listener."""
 
-    __slots__ = ("accepted", "added_at", "is_restored", "resource", "state", "transition", "usage")
+    __slots__ = ("accepted", "added_at", "is_restored", "resource", "state", "substitute", "transition", "usage")
 
     def __init__(self, state: ListenerState, is_restored: bool = False) -> None:
         self.state, self.is_restored = state, is_restored
         self.accepted: ListenerState | None = None
         """The last state that Envoy is known to have accepted."""
+        self.substitute: ListenerState | None = None
+        """What Envoy was sent in place of `state`, until `return_to_substitute`."""
         self.transition: Transition | None = None
         """The last one, which other Envoys find while this holds it."""
         self.resource: Resource | None = None
@@ -94,6 +96,9 @@ class _Listener:
         state, usage = self.state, self.usage
         if not state.retired:
             return
+        if is_rejected and self.accepted is not None:
+            for name in usage.keys() & dict(self.accepted.layout.chains).keys():  # These still get new connections.
+                usage[name].unused_for = 0.0
         kept = [chain for chain in state.retired if not self.has_expired(chain, now)]
         kept = [chain for chain in kept if not (table := usage[chain.name].route_table) or gets_table(table)]
         if is_rejected:
@@ -112,8 +117,16 @@ class _Listener:
         """Return what Envoy may have while it rejects this state, if anything."""
         if self.accepted is None:
             return None
-        state = renew_chains(self.accepted, self.state.layout, epoch)
-        return None if state is None else Room().encode(name, state)
+        self.substitute = renew_chains(self.accepted, self.state, epoch)
+        return None if self.substitute is None else Room().encode(name, self.substitute)
+
+    def return_to_substitute(self, now: float) -> bool:
+        """Let the next transition begin at the substitute, and so keep its connections; False if there is none."""
+        if self.substitute is None:
+            return False
+        self.set_state(self.substitute, now)
+        self.substitute = self.transition = None
+        return True
 
 
 class ChainHistory:
@@ -181,7 +194,9 @@ class ChainHistory:
         if self._unread and not self._read_versions(now, must_pause):
             return None
         for listener in self._listeners.values():
-            if (
+            if listener.return_to_substitute(now):
+                self._plain = None
+            elif (
                 listener.accepted is not listener.state
                 and listener.resource
                 and self._delta.has_accepted(listener.resource)

@@ -1,6 +1,6 @@
 """The next state of a listener after its translation has changed. Envoys in equal states share the work."""
 
-from collections.abc import Hashable, Iterator, Mapping, Set
+from collections.abc import Container, Hashable, Iterator, Mapping, Set
 from weakref import WeakValueDictionary, ref
 
 import msgspec
@@ -39,13 +39,7 @@ def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, 
         allowed, has_revoked = _find_allowed(previous, layout)
     before, current, epoch = dict(previous.layout.chains).keys(), dict(layout.chains).keys(), epoch + has_revoked
     retired = _retire(previous, allowed, current) if layout.settings == previous.layout.settings else []
-    state, earlier = ListenerState(layout, body, retired=tuple(retired)), dict(previous.epochs)
-    epochs = (
-        (chain, earlier.get(chain, 0) if chain in allowed else epoch)
-        for chain, admission in list_chains(state)
-        if not admission.is_delegated
-    )
-    state = msgspec.structs.replace(state, epochs=tuple(item for item in epochs if item[1]))
+    state = _with_epochs(ListenerState(layout, body, retired=tuple(retired)), allowed, previous, epoch)
     return Transition(state, epoch, current - before, before - current)
 
 
@@ -59,14 +53,15 @@ def move_listener(state: ListenerState, epoch: int, successor: str, layout: List
     return Transition(moved, epoch + has_revoked, removed=dict(state.layout.chains).keys())
 
 
-def renew_chains(accepted: ListenerState, rejected: ListenerLayout, epoch: int) -> ListenerState | None:
-    """Return an earlier state in a new epoch, if with today's routes it admits no more than a rejected listener.
+def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -> ListenerState | None:
+    """Return an earlier state again, if with today's routes it admits no more than a rejected one.
 
-    Its open connections then end, and the callers that are still allowed can go on.
+    Its chains get a new epoch, unless the rejected state has kept them. Their open connections then end, and the
+    callers that are still allowed can go on.
     """
     if not accepted.body or accepted.successor:
         return None
-    authorizations = {admission.route_table: admission.authorization for _, admission in rejected.chains}
+    authorizations = {admission.route_table: admission.authorization for _, admission in rejected.layout.chains}
     chains = []
     for chain, admission in accepted.layout.chains:
         if admission.is_http and admission.authorization is not None:
@@ -74,10 +69,23 @@ def renew_chains(accepted: ListenerState, rejected: ListenerLayout, epoch: int) 
                 return None
             admission = msgspec.structs.replace(admission, authorization=authorizations[admission.route_table])
         chains.append((chain, admission))
-    epochs = tuple((chain, epoch) for chain, admission in chains if not admission.is_delegated)
-    state = ListenerState(msgspec.structs.replace(accepted.layout, chains=tuple(chains)), accepted.body, epochs)
-    _, has_revoked = _find_allowed(state, rejected)
-    return None if has_revoked else state
+    had_retired = {chain.name for chain in accepted.retired}
+    retired = tuple(chain for chain in rejected.retired if chain.name in had_retired)
+    layout = msgspec.structs.replace(accepted.layout, chains=tuple(chains))
+    state = ListenerState(layout, accepted.body, retired=retired)
+    _, has_revoked = _find_allowed(state, rejected.layout)
+    return None if has_revoked else _with_epochs(state, dict(list_chains(rejected)), rejected, epoch)
+
+
+def _with_epochs(state: ListenerState, kept: Container[str], source: ListenerState, epoch: int) -> ListenerState:
+    """Give the `kept` chains the epochs that they have in `source`, and all others a new one."""
+    earlier = dict(source.epochs)
+    epochs = (
+        (chain, earlier.get(chain, 0) if chain in kept else epoch)
+        for chain, admission in list_chains(state)
+        if not admission.is_delegated
+    )
+    return msgspec.structs.replace(state, epochs=tuple(item for item in epochs if item[1]))
 
 
 def list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:

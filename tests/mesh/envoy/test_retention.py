@@ -329,6 +329,56 @@ async def test_a_rejected_listener_keeps_its_connections_until_a_right_is_taken_
     assert envoy.chains("public")
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("reconnects", [False, True])
+async def test_withdrawing_a_grant_that_envoy_has_rejected_closes_nothing(reconnects, is_shared):
+    envoy = await start(is_shared=is_shared, rejected_text=b"StdoutAccessLog")
+    await envoy.allow("shop", "audit")
+    before = envoy.chains()
+    await envoy.update(**LOGS)
+    await envoy.allow("shop", "audit", "batch")
+    if reconnects:
+        envoy.reconnect()
+    await envoy.allow("shop", "audit")
+    assert envoy.delta.problems and envoy.chains() == before
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    assert not envoy.delta.problems and envoy.chains() == before
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("correction", ["on the host", "of the entry", "with a denial"])
+async def test_a_correction_keeps_the_connections_of_a_substitute_while_they_are_allowed(correction, is_shared):
+    envoy = await start("http", is_shared=is_shared, rejected_text=b"StdoutAccessLog")
+    before = envoy.chains("public")
+    await envoy.update(**LOGS)
+    await envoy.allow("batch")
+    await envoy.update()
+    substitute = envoy.chains("public")
+    assert substitute and before.isdisjoint(substitute)
+    envoy.rejected_text = None
+    if correction == "with a denial":
+        await envoy.allow("audit")
+    elif correction == "of the entry":
+        await envoy.update(Kind="proxy-defaults", Name="global", AccessLogs={"Enabled": True, "Type": "stderr"})
+    while envoy.delta.problems:
+        envoy.delta.retry()
+        await envoy.update()
+    assert before.isdisjoint(envoy.chains())
+    assert (substitute < envoy.chains("public")) == (correction != "with a denial")
+
+
+async def test_a_chain_that_serves_during_a_rejection_does_not_count_as_unused():
+    envoy = await start(rejected_text=b"StdoutAccessLog")
+    before = envoy.chains("public")
+    await envoy.update(**LOGS)
+    while envoy.now <= UNUSED_AFTER:
+        envoy.now += 5
+        envoy.history.record_open(set(), True, True, envoy.now)
+    await envoy.update()
+    await envoy.update(Kind="proxy-defaults", Name="global", AccessLogs={"Enabled": True, "Type": "stderr"})
+    assert before < envoy.chains("public")
+
+
 async def test_a_denial_does_not_fail_with_another_listener_that_envoy_rejects():
     envoy = await start(rejected_text=b"db:127.0.0.1:9000")
     inbound = envoy.chains("public")

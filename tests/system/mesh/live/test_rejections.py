@@ -8,6 +8,7 @@ import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -114,6 +115,27 @@ def test_a_rejected_tcp_listener_closes_its_port_only_once_a_right_is_taken_away
     assert shop.keeps("till", False)
 
 
+def test_a_grant_that_envoy_has_rejected_ends_no_connection_when_it_is_withdrawn(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "tcp")
+    connection = mesh.enter_context(closing(http.client.HTTPConnection("127.0.0.1", shop.ports["till"], timeout=30)))
+    connection.connect()
+
+    def use_connection():
+        for _ in range(30):  # Longer than Envoy drains.
+            connection.request("GET", "/")
+            assert connection.getresponse().read() == b"stock"
+            time.sleep(0.1)
+
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    shop.allow("till", "audit", "batch")
+    use_connection()
+    shop.allow("till", "audit")
+    use_connection()
+    shop.write("proxy-defaults", "global")
+    until(lambda: "calls.log" not in shop.status())
+    use_connection()
+
+
 def test_a_rejected_http_listener_ends_open_requests_and_serves_the_allowed(agent, mesh, tmp_path):
     has_begun, may_end = threading.Event(), threading.Event()
 
@@ -136,6 +158,15 @@ def test_a_rejected_http_listener_ends_open_requests_and_serves_the_allowed(agen
     until(lambda: shop.keeps("till", False))
     until(lambda: shop.keeps("audit", True))
     assert "calls.log" in shop.status()
+
+    has_begun.clear()
+    slow = callers.submit(ask, shop.ports["audit"], "/slow")
+    until(has_begun.is_set)
+    shop.write("proxy-defaults", "global", AccessLogs={"Enabled": True, "Type": "stderr"})
+    until(lambda: "calls.log" not in shop.status())
+    assert all(shop.keeps("till", False) for _ in range(3))  # Longer than Envoy drains.
+    may_end.set()
+    assert slow.result() == (200, "stock")
 
 
 def test_a_rejected_route_table_refuses_all_only_once_a_right_is_taken_away(agent, mesh):
