@@ -40,6 +40,7 @@ from agent.telemetry.logs import flush_logs
 from eventloop import early_signals, memory
 from eventloop.bind_errors import CannotOpen
 from eventloop.open_files import raise_file_limit
+from eventloop.signals import handle_signal
 from eventloop.watchdog import WATCHDOG
 from gossip.keyring import KeyringError
 from model.go.errors import go_text, system_text
@@ -100,7 +101,7 @@ def _let_signals_cancel_start() -> Callable[[], int]:
     task = asyncio.current_task()
     assert task is not None
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        handle_signal(number, task.cancel)
     return task.cancelling
 
 
@@ -368,15 +369,14 @@ async def _reload(agent: Agent, systemd: SystemdNotifier) -> None:
 
 
 def _install_signal_handlers(agent: Agent, systemd: SystemdNotifier) -> None:
-    loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, _on_signal, agent, number, systemd)
-    loop.add_signal_handler(signal.SIGUSR1, agent.telemetry.dump)
+        handle_signal(number, _on_signal, agent, number, systemd)
+    handle_signal(signal.SIGUSR1, agent.telemetry.dump)
 
 
 def _install_reload_handler(agent: Agent, systemd: SystemdNotifier) -> None:
     """Handle SIGHUP, including one deferred during startup: the files may have changed after they were read."""
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _on_signal, agent, signal.SIGHUP, systemd)
+    handle_signal(signal.SIGHUP, _on_signal, agent, signal.SIGHUP, systemd)
     if early_signals.take(signal.SIGHUP):
         _on_signal(agent, signal.SIGHUP, systemd)
 

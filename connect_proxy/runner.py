@@ -12,6 +12,7 @@ from connect_proxy.listeners import Listeners
 from connect_proxy.source import SourceError
 from connect_proxy.traffic import TrafficReporter
 from eventloop.open_files import raise_file_limit
+from eventloop.signals import handle_signal
 from eventloop.tasks import race
 from mesh.snapshot.parts import Snapshot
 from mesh.traffic.observations import Observation
@@ -49,10 +50,9 @@ async def run_proxy(
     sys.unraisablehook = log_unraisable
     _keep_freed_buffers()
     raise_file_limit()
-    loop = asyncio.get_running_loop()
     stop = stop or asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(signal_number, stop.set)
+        handle_signal(signal_number, stop.set)
     runner = _Runner(stop, metrics)
     try:
         await race(runner.follow(source), stop.wait())

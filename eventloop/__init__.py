@@ -16,6 +16,7 @@
     resolver        looks up host names, each independently of the others
     launcher        the command that runs one of lictor's modules in a new process, wherever lictor is installed
     programs        runs script checks, watch handlers and remote commands
+    signals         runs a callback once for each signal
     early_signals   holds signals until the loop handles them
     tasks           the owner of every task: it logs failures, restarts background work, and ends them
 

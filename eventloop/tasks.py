@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 from eventloop.backoff import Backoff
+from eventloop.signals import handle_signal
 from model.load import USAGE
 from model.metrics import METRICS
 
@@ -119,7 +120,7 @@ async def run_until_signal(work: Coroutine[Any, Any, T]) -> T | None:
     async with Tasks() as tasks:
         task = tasks.start(work)
         for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+            handle_signal(number, task.cancel)
         await asyncio.wait((task,))
         return None if task.cancelled() else task.result()
 

@@ -26,6 +26,7 @@ from agent.demo.shop import start_shop
 from agent.demo.traffic import TrafficDemo
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from eventloop.launcher import COMMAND_LINE, compose_command
+from eventloop.signals import handle_signal
 from eventloop.tasks import Tasks
 from http_client.blocking import send
 from http_client.request import Request
@@ -356,12 +357,11 @@ async def run_demo(once: bool, http_port: int) -> int:
     directory = Path(tempfile.mkdtemp(prefix="lictor-demo-"))
     demo = Demo(directory, http_port)
     stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop.set)
+        handle_signal(number, stop.set)
     # The demo's processes have their own sessions, so they would outlive a closed terminal. `nohup` ignores the signal.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        loop.add_signal_handler(signal.SIGHUP, stop.set)
+        handle_signal(signal.SIGHUP, stop.set)
     tasks = Tasks()
     tour_task, stop_task = tasks.start(demo.run(once)), tasks.start(stop.wait())
     try:

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from connect_proxy.proxyless.link import ProgramLink
+from eventloop.signals import handle_signal
 from eventloop.tasks import Tasks
 from model.operating_system import end_with_parent
 
@@ -35,14 +36,14 @@ async def run_link(link: ProgramLink, work: Callable[[], Awaitable[int]]) -> int
 
 def _handle(number: int, handler: Callable[[], object]) -> None:
     if signal.getsignal(number) != signal.SIG_IGN:  # As under nohup; the program inherits that.
-        asyncio.get_running_loop().add_signal_handler(number, handler)
+        handle_signal(number, handler)
 
 
 async def run_program(words: Sequence[str], variables: Mapping[str, str]) -> int:
     """Run a program without the token, pass signals on, and return its exit code as a shell does. Raises OSError."""
     environment = {key: value for key, value in os.environ.items() if key not in _TOKEN_VARIABLES} | dict(variables)
     has_changed = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, has_changed.set)
+    handle_signal(signal.SIGCHLD, has_changed.set)
     # Without this process it would learn of no denial. It keeps inherited files, such as those of systemd.
     process = subprocess.Popen(words, env=environment, preexec_fn=end_with_parent(), close_fds=False)  # noqa: ASYNC220
 

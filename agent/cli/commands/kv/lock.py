@@ -21,6 +21,7 @@ from agent.cli.output import fail
 from agent.cli.process_tree import KILL_AFTER, ProcessTree
 from agent.cli.terminal import shorten
 from agent.cli.watchdog import Watchdog
+from eventloop.signals import handle_signal
 from eventloop.tasks import Tasks, race
 from eventloop.threads import run_detached
 from http_client.api.blocking import ApiClient
@@ -105,10 +106,9 @@ class _LockedCommand:
 
     async def run(self) -> int:
         """Acquire the lock, run the command, release the lock. Raises LockError, OSError."""
-        loop = asyncio.get_running_loop()
         abort_signals = [number for number in _ABORT_SIGNALS if signal.getsignal(number) != signal.SIG_IGN]  # nohup
         for number in (signal.SIGINT, signal.SIGTERM, *abort_signals):
-            loop.add_signal_handler(number, self._request_stop, number)
+            handle_signal(number, self._request_stop, number)
         self._print_verbose("Attempting lock acquisition")
         limit = (self._flags["try"] or self._flags["timeout"]) / SECOND or None
         if not await race(self._lock.acquire(limit), self._wait_for_stop()):
@@ -208,7 +208,7 @@ class _LockedCommand:
         self._kill_within(KILL_AFTER)
         termination = run_detached(self._tree.terminate)
         for number in (signal.SIGINT, signal.SIGTERM):  # To many programs, a second one means "stop at once".
-            asyncio.get_running_loop().add_signal_handler(number, _forward_signal, child, number)
+            handle_signal(number, _forward_signal, child, number)
         announce()  # Only now, because a full pipe or Ctrl-S blocks the output.
         self._print_verbose(f"Terminating child pid {child.pid}")
         async with Tasks() as tasks:
