@@ -252,14 +252,15 @@ class ChainHistory:
         may_revoke = layout.decides_access if listener is None else transition.epoch != self._epochs[name]
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
+        # After a reconnect, only the version of Envoy's listener tells what its routes have admitted.
+        if may_revoke or transition.changes_tables:
+            substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch)
+            self._delta.announce_revocation(LISTENER, name, substitute)
         if may_revoke:
-            self._announce_revocation(name)
+            self._announce_tables(layout)
 
-    def _announce_revocation(self, name: str) -> None:
-        """Keep Envoy from going on with the earlier listener or its route tables, should it reject the new ones."""
-        listener = self._listeners[name]
-        layout = listener.state.layout
-        self._delta.announce_revocation(LISTENER, name, partial(listener.encode_substitute, name, self._epochs[name]))
+    def _announce_tables(self, layout: ListenerLayout) -> None:
+        """Keep Envoy from going on with the earlier route tables of a listener, should it reject the new ones."""
         for table in {admission.route_table for _, admission in layout.chains if admission.route_table}:
             owned = naming.owned_name(layout.owner, table) if layout.owner else table
             self._delta.announce_revocation(ROUTES, owned, partial(encode_empty_table, owned))

@@ -1,13 +1,15 @@
 """The next state of a listener after its translation has changed. Envoys in equal states share the work."""
 
 from collections.abc import Container, Hashable, Iterator, Mapping, Set
+from typing import NamedTuple
 from weakref import WeakValueDictionary, ref
 
 import msgspec
 
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, admits_all
 from mesh.envoy.retention.guards import list_http_guards
 from mesh.envoy.retention.state import ListenerState, RetiredChain, split_chains
+from mesh.policies.authorization import Authorization
 
 
 class Transition(msgspec.Struct, frozen=True, weakref=True):
@@ -17,6 +19,8 @@ class Transition(msgspec.Struct, frozen=True, weakref=True):
     epoch: int
     added: Set[str] = frozenset()
     removed: Set[str] = frozenset()
+    changes_tables: bool = False
+    """Whether route tables admit other requests, which they do even if Envoy rejects the listener."""
 
 
 _KNOWN = WeakValueDictionary[Hashable, Transition]()
@@ -40,7 +44,9 @@ def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, 
     before, current, epoch = dict(previous.layout.chains).keys(), dict(layout.chains).keys(), epoch + has_revoked
     retired = _retire(previous, allowed, current) if layout.settings == previous.layout.settings else []
     state = _with_epochs(ListenerState(layout, body, retired=tuple(retired)), allowed, previous, epoch)
-    return Transition(state, epoch, current - before, before - current)
+    earlier, later = _describe_tables(previous.layout), _describe_tables(layout)
+    changes_tables = any(earlier[table] != later[table] for table in earlier.keys() & later.keys())
+    return Transition(state, epoch, current - before, before - current, changes_tables)
 
 
 def move_listener(state: ListenerState, epoch: int, successor: str, layout: ListenerLayout) -> Transition:
@@ -61,13 +67,18 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     """
     if not accepted.body or accepted.successor:
         return None
-    authorizations = {admission.route_table: admission.authorization for _, admission in rejected.layout.chains}
-    chains = []
+    tables, chains = _describe_tables(rejected.layout), []
     for chain, admission in accepted.layout.chains:
-        if admission.is_http and admission.authorization is not None:
-            if not admission.route_table or admission.route_table not in authorizations:
-                return None
-            admission = msgspec.structs.replace(admission, authorization=authorizations[admission.route_table])
+        if (table := tables.get(admission.route_table)) is not None:
+            admission = msgspec.structs.replace(
+                admission,
+                authorization=table.authorization,
+                routes=table.routes,
+                destinations=table.destinations,
+                guards=tuple(guard for guard in admission.guards if guard in table.guards),
+            )
+        elif admission.is_http and admission.authorization is not None:
+            return None
         chains.append((chain, admission))
     had_retired = {chain.name for chain in accepted.retired}
     retired = tuple(chain for chain in rejected.retired if chain.name in had_retired)
@@ -75,6 +86,25 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     state = ListenerState(layout, accepted.body, retired=retired)
     _, has_revoked = _find_allowed(state, rejected.layout)
     return None if has_revoked else _with_epochs(state, dict(list_chains(rejected)), rejected, epoch)
+
+
+class _TableRules(NamedTuple):
+    """The fields of an `Admission` that a route table decides. It disables the guards that no current chain has."""
+
+    authorization: Authorization | None
+    routes: tuple[RouteAccess, ...]
+    destinations: tuple[str, ...]
+    guards: frozenset[str]
+
+
+def _describe_tables(layout: ListenerLayout) -> dict[str, _TableRules]:
+    tables: dict[str, _TableRules] = {}
+    for _, item in layout.chains:
+        if item.route_table:
+            guards = tables[item.route_table].guards if item.route_table in tables else frozenset()
+            rules = _TableRules(item.authorization, item.routes, item.destinations, guards.union(item.guards))
+            tables[item.route_table] = rules
+    return tables
 
 
 def _with_epochs(state: ListenerState, kept: Container[str], source: ListenerState, epoch: int) -> ListenerState:

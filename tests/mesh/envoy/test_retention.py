@@ -367,6 +367,46 @@ async def test_a_correction_keeps_the_connections_of_a_substitute_while_they_are
     assert (substitute < envoy.chains("public")) == (correction != "with a denial")
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("is_corrected", [False, True])
+async def test_a_right_that_only_the_routes_have_granted_is_known_after_a_reconnect(is_corrected, is_shared):
+    envoy = await start("http", is_shared=is_shared, rejected_text=b"StdoutAccessLog")
+    before = envoy.chains("public")
+    await envoy.update(**LOGS)
+    await envoy.allow("shop", "batch")
+    assert envoy.chains("public") == before
+    envoy.reconnect()
+    if is_corrected:
+        await envoy.write(Kind="proxy-defaults", Name="global")
+    await envoy.allow("shop")
+    assert envoy.chains("public") and before.isdisjoint(envoy.chains())
+
+
+async def test_a_guard_that_only_the_routes_have_disabled_is_known_after_a_reconnect():
+    envoy, guard = await start("http", rejected_text=b"StdoutAccessLog"), lua("request:respond()")
+    await envoy.update(**guard)
+    before = envoy.chains("public")
+    await envoy.update(**LOGS)
+    assert envoy.chains("public") == before
+    envoy.reconnect()
+    await envoy.update(**guard)
+    assert envoy.chains("public") and before.isdisjoint(envoy.chains())
+
+
+async def test_an_external_host_that_only_the_routes_have_added_is_known_after_a_reconnect():
+    envoy, chains = await start(proxy={"Mode": "transparent"}, rejected_text=b"StdoutAccessLog"), []
+    await envoy.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    for hosts in ("[a.x.test]", "['*.x.test']", "[a.x.test]"):
+        entries = await envoy.write_documents(service_entry(hosts, "HTTP"))
+        await envoy.update()
+        chains.append(envoy.chains("outbound"))
+        await envoy.update(**LOGS)
+        envoy.reconnect()
+        for entry in reversed(entries):
+            await envoy.server.call("ConfigEntry.Delete", op="delete", entry=entry)
+    assert chains[0] == chains[1] and chains[2] and chains[1] - chains[2]
+
+
 async def test_a_chain_that_serves_during_a_rejection_does_not_count_as_unused():
     envoy = await start(rejected_text=b"StdoutAccessLog")
     before = envoy.chains("public")
