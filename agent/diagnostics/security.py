@@ -235,7 +235,7 @@ def diagnose_encryption(facts: SecurityFacts) -> Iterator[Finding]:
         text = "encrypt_verify_incoming or encrypt_verify_outgoing is off: gossip is not always encrypted"
         yield Finding(Result.WARNING, "gossip", text, f"Finish the steps in {KEY_PROCEDURE}.")
     elif not facts.is_dev:
-        text = "gossip is not encrypted: anyone who can reach port 8301 can join"
+        text = "gossip is not encrypted: anyone who can reach its port can join"
         advice = (
             f"Take a key from `lictor keygen`, and follow the three steps in {KEY_PROCEDURE}. "
             "Adding only `encrypt` cuts the restarted agent off."
