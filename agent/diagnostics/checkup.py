@@ -242,7 +242,7 @@ def _check_ports(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.FAULT, "ports", f"{name} cannot be reached: {reason}", advice)
     if not facts.unreachable and facts.health_score > MAX_HEALTH_SCORE:
         text = "members respond over TCP, but many UDP packets get no response"
-        yield Finding(Result.WARNING, "ports", text, "Allow UDP between all agents on the port for gossip (8301 by default).")
+        yield Finding(Result.WARNING, "ports", text, "Allow UDP between all agents on their port for gossip.")
     elif not facts.unreachable and facts.probed and facts.joining.attached_to is None:
         others = f"{facts.probed} other members respond" if facts.probed > 1 else "the other member responds"
         yield Finding(Result.OK, "ports", others)

@@ -69,16 +69,19 @@ def compose_authorization(
 def _list_calling_peers(draft: Draft, service: ServiceRef) -> tuple[list[TrustBundle], list[TrustBundle]]:
     """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
     access = draft.require(CallingPeers(service.name, draft.datacenter, namespace=service.namespace)) or PeerAccess()
-    at_default_port = (bundle for bundle in access.direct if not bundle.further_ports_only)
-    wanted = {PeerPath(service, False, bundle.peer): bundle for bundle in at_default_port}
-    wanted |= {PeerPath(service, True, bundle.peer): bundle for bundle in access.relayed}
-    draft.current_paths.update(wanted)
+    digest = access.exports_digest
+    current = {PeerPath(service, False, bundle, digest) for bundle in access.direct if not bundle.further_ports_only}
+    current |= {PeerPath(service, True, bundle, digest) for bundle in access.relayed}
+    draft.current_paths |= current
     direct, relayed = {item.peer: item for item in access.direct}, {item.peer: item for item in access.relayed}
-    for path, bundle in wanted.items():
-        if path.peer not in access.consumers or path.opposite in wanted or not bundle.roots:
-            continue
-        if draft.keep_path(path.opposite):
-            (direct if path.is_relayed else relayed)[path.peer] = bundle
+    earlier = [(path.peer, path) for path in draft.list_earlier_paths(service) if path.peer is not None]
+    for bundle, path in sorted(earlier, key=lambda item: item[0].peer):
+        name, bundles = bundle.peer, relayed if path.is_relayed else direct
+        is_current = name in bundles and not bundles[name].further_ports_only
+        is_exported = name in access.consumers or (bool(digest) and path.exports_digest == digest)
+        if is_exported and not is_current:
+            draft.kept_paths.add(path)
+            bundles[name] = bundle
     return list(direct.values()), list(relayed.values())
 
 

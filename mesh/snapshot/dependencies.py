@@ -268,12 +268,13 @@ class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
 class PeerAccess(NamedTuple):
     """The peers that may connect to a service, and those whose requests mesh gateways verify and relay to it.
 
-    `consumers` are the names of the peers to which the service itself is exported.
+    The other fields are those of `IndexedTrustBundles`.
     """
 
     direct: tuple[TrustBundle, ...] = ()
     relayed: tuple[TrustBundle, ...] = ()
     consumers: tuple[str, ...] = ()
+    exports_digest: str = ""
 
 
 class CallingPeers(Dependency[PeerAccess], frozen=True):
@@ -290,7 +291,8 @@ class CallingPeers(Dependency[PeerAccess], frozen=True):
     def extract(self, reply: IndexedTrustBundles) -> PeerAccess:
         restricted = reply.further_ports_only or ()
         direct = (_convert_bundle(item, item.peer_name in restricted) for item in reply.bundles or () if item.root_pems)
-        return PeerAccess(tuple(direct), tuple(map(_convert_bundle, reply.relayed or ())), tuple(reply.consumers or ()))
+        relayed = map(_convert_bundle, reply.relayed or ())
+        return PeerAccess(tuple(direct), tuple(relayed), tuple(reply.consumers or ()), reply.exports_digest)
 
 
 def _convert_bundle(bundle: PeeringTrustBundle, further_ports_only: bool = False) -> TrustBundle:

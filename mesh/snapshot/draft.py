@@ -101,7 +101,7 @@ class Registration(NamedTuple):
     recursors: tuple[Endpoint, ...] | None = None
     pod: PodServices | None = None
     activator_ports: ActivatorPorts = ()
-    peer_paths: Set[PeerPath] = frozenset()
+    peer_paths: Mapping[ServiceRef, Set[PeerPath]] = {}
 
 
 class Unavailable(NamedTuple):
@@ -188,12 +188,9 @@ class Draft:
         self.further.append(draft)
         return draft
 
-    def keep_path(self, path: PeerPath) -> bool:
-        """Keep a path of peers that the entries no longer ask for, if that is still possible."""
-        if path not in self.registration.peer_paths:
-            return False
-        self.kept_paths.add(path)
-        return True
+    def list_earlier_paths(self, service: ServiceRef) -> Set[PeerPath]:
+        """Return the paths of peers to a service that may be added to the `kept_paths`."""
+        return self.registration.peer_paths.get(service, frozenset())
 
     def ask(self, fact: CallerFact[T]) -> T:
         """Return the answer to a question about the proxy."""

@@ -249,22 +249,18 @@ def _compose_exports(
     for exported in dict.fromkeys((*services, *resolvers, *splitters, *routers)):
         if not consuming_peers(exports, exported):
             continue
-        target = find_peer_target(exported, lookup, datacenter, is_full)
-        peers = sorted(calling_peers(exports, exported, target))
         if exported in routers and not is_full:
             draft.add_problem(f"service {exported}: its service-router applies to peers only with {FULL_EXPORTS}")
-        may_relay = is_full and has_routing(exported, lookup)
-        if may_relay or PeerPath(exported, is_relayed=True) in draft.registration.peer_paths:
-            if (chain := draft.require(draft.local_chain(exported))) is None:
+        if (choice := _choose_path(draft, exported, lookup, is_full)) is None:
+            continue
+        target, relay = choice
+        if relay is not None:
+            relays = list(compose_relay(draft, relay, exports, trust_domain))
+            ports = _compose_further_ports(draft, relays, target.service)
+            yield from (*relays, *ports)
+            if not ports:
                 continue
-            if _choose_path(draft, PeerPath(exported, may_relay and is_relayed(chain)), chain).is_relayed:
-                relays = list(compose_relay(draft, chain, exports, trust_domain))
-                ports = _compose_further_ports(draft, relays, target.service)
-                yield from (*relays, *ports)
-                if not ports:
-                    continue
-        else:
-            draft.current_paths.add(PeerPath(exported, is_relayed=False))
+        peers = sorted(calling_peers(exports, exported, target))
         endpoints = _target_endpoints(draft, target) if peers else ()
         if endpoints == ():
             continue
@@ -277,12 +273,31 @@ def _compose_exports(
                 draft.add_cluster(cluster, endpoints)
 
 
-def _choose_path(draft: Draft, wanted: PeerPath, chain: CompiledDiscoveryChain) -> PeerPath:
-    """Return the path that the entries ask for, or for a while the earlier one; see `mesh.snapshot.peer_paths`."""
-    if chain.protocol in L7_PROTOCOLS and draft.keep_path(wanted.opposite):
-        return wanted.opposite
-    draft.current_paths.add(wanted)
-    return wanted
+def _choose_path(
+    draft: Draft, exported: ServiceRef, lookup: Lookup, is_full: bool
+) -> tuple[PeerTarget, CompiledDiscoveryChain | None] | None:
+    """Return the target of direct connections, and the chain if requests are relayed; None while that is unknown.
+
+    For a while, that may be the path from before a change: see `mesh.snapshot.peer_paths`.
+    """
+    direct, relayed = PeerPath(exported, is_relayed=False), PeerPath(exported, is_relayed=True)
+    earlier, may_relay = draft.list_earlier_paths(exported), is_full and has_routing(exported, lookup)
+    target = find_peer_target(exported, lookup, draft.datacenter, is_full)
+    if may_relay or relayed in earlier:
+        if (chain := draft.require(draft.local_chain(exported))) is None:
+            return None
+        if may_relay and is_relayed(chain):
+            if direct in earlier:
+                draft.kept_paths.add(direct)
+                return find_peer_target(exported, lookup, draft.datacenter, may_divert=False), None
+            draft.current_paths.add(relayed)
+            return target, chain
+        if relayed in earlier and target.service == exported and chain.protocol in L7_PROTOCOLS:
+            draft.kept_paths.add(relayed)
+            return target, chain
+    if target.service == exported:  # For another service, callers request another server name.
+        draft.current_paths.add(direct)
+    return target, None
 
 
 def _compose_further_ports(draft: Draft, relays: Iterable[FilterChain], service: ServiceRef) -> list[FilterChain]:

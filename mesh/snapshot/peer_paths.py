@@ -1,19 +1,20 @@
-"""Moves a peer's calls between the two paths through a mesh gateway, direct and relayed, so that none fails. Sans-IO.
+"""Moves a peer's calls to another path through a mesh gateway, in an order in which none fails. Sans-IO.
 
-A service changes its path when it gets its first router or loses it. Its proxies, the gateways and the callers learn
-of that separately, and the callers, being another cluster's, acknowledge nothing. So they move one after another:
+Routers, splitters and redirects decide which service gets the calls, and whether directly or relayed. Its proxies, the
+gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
 
-1. The service's proxies accept both paths at once.
-2. The gateways take the new one after `GATEWAY_DELAY`.
-3. Callers replace their pooled direct connections after `CALLER_DELAY`. A gateway drains its relayed ones itself.
-4. The service's proxies refuse the old path after `OVERLAP`.
+1. The proxies of the services accept the new path at once.
+2. Gateways change between relaying and leading directly to the exported service itself after `GATEWAY_DELAY`.
+3. Callers replace such direct connections after `CALLER_DELAY`. A gateway drains its relayed ones itself.
+4. The proxies of the services refuse the old path after `OVERLAP`.
 
-A proxy only keeps a path that it is serving, and only while the service stays exported. Intentions apply to both.
+A proxy keeps only a path that it is serving, and only if no export of it can have ended. Intentions apply to both.
 """
 
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from typing import NamedTuple
 
+from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog import ServiceRef
 
 GATEWAY_DELAY, CALLER_DELAY, OVERLAP = 1.0, 3.0, 6.0
@@ -21,16 +22,12 @@ GATEWAY_DELAY, CALLER_DELAY, OVERLAP = 1.0, 3.0, 6.0
 
 
 class PeerPath(NamedTuple):
-    """One path to a service. `peer` is "" at a gateway, which has the same for all."""
+    """One path to a service. A mesh gateway has the same for all peers, and so has neither of the last two fields."""
 
     service: ServiceRef
     is_relayed: bool
-    peer: str = ""
-
-    @property
-    def opposite(self) -> "PeerPath":
-        """The other path for the same calls."""
-        return self._replace(is_relayed=not self.is_relayed)
+    peer: TrustBundle | None = None
+    exports_digest: str = ""
 
 
 class PeerPaths(NamedTuple):
@@ -49,10 +46,12 @@ class PathHistory:
         self._current: Set[PeerPath] = frozenset()
         self._deadlines: dict[PeerPath, float] = {}
 
-    def list_keepable(self, now: float) -> Set[PeerPath]:
-        """Return the paths that the next snapshot may keep."""
-        waiting = {path for path, deadline in self._deadlines.items() if now < deadline}
-        return self._current | waiting if waiting else self._current
+    def list_keepable(self, now: float) -> Mapping[ServiceRef, Set[PeerPath]]:
+        """Return the paths that the next snapshot may keep, by their services."""
+        paths: dict[ServiceRef, set[PeerPath]] = {}
+        for path in (*self._current, *(path for path, deadline in self._deadlines.items() if now < deadline)):
+            paths.setdefault(path.service, set()).add(path)
+        return paths
 
     def record(self, paths: PeerPaths, now: float) -> None:
         """Record the paths of a new snapshot."""

@@ -162,7 +162,9 @@ class IndexedTrustBundles(Meta, frozen=True):
     further_ports_only: Annotated[list[str] | None, WIRE_OMIT] = None
     """The peers of `bundles` that may not connect to the service's default port."""
     consumers: Annotated[list[str] | None, WIRE_OMIT] = None
-    """The peers to which the service itself is exported."""
+    """The trusted peers to which the service itself is exported."""
+    exports_digest: Annotated[str, WIRE_OMIT] = ""
+    """Changes with the exports and the trusted peers, but not with the routing."""
 
 
 class PeeringTokenRequest(Wire, frozen=True):

@@ -20,6 +20,7 @@ from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import served_ports, virtual_port
+from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
@@ -112,7 +113,7 @@ def exported_service(
         for row in catalog.with_checks(instance for instance in instances if not instance.service.kind)
     ]
     offer = _offer_connections(store, service, peer, datacenter, trust_domain, watch, default_allow)
-    if chain := find_relay(store, service, datacenter, watch):
+    if is_full and (chain := find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)):
         sni = naming.peered_sni(service, peer, trust_domain)
         offer = _offer_requests(store, chain, sni, GatewayIdentity(trust_domain, datacenter), offer, watch)
     proxies = []
@@ -125,11 +126,13 @@ def exported_service(
     return {name: rows, name + PROXY_SUFFIX: proxies}
 
 
-def find_relay(store: Store, service: ServiceRef, datacenter: str, watch: Watch) -> CompiledDiscoveryChain | None:
-    """Return the chain of an exported service if our gateways relay its requests."""
-    if not is_enabled(store, FULL_EXPORTS, watch):
-        return None
-    return find_relayed_chain(service, store.config_entries.lookup(watch), datacenter)
+def find_path(store: Store, service: ServiceRef, datacenter: str, watch: Watch) -> PeerPath | None:
+    """Return the path of our gateways to an exported service; None if they lead directly to another one."""
+    lookup, is_full = store.config_entries.lookup(watch), is_enabled(store, FULL_EXPORTS, watch)
+    if is_full and find_relayed_chain(service, lookup, datacenter) is not None:
+        return PeerPath(service, is_relayed=True)
+    is_diverted = find_peer_target(service, lookup, datacenter, is_full).service != service
+    return None if is_diverted else PeerPath(service, is_relayed=False)
 
 
 def _with_last_resort(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:
@@ -161,7 +164,8 @@ def _offer_connections(
         return None
     defaults = resolve_defaults(lookup, service.name, [], namespace=service.namespace).proxy_config
     settings = Settings(defaults, service.name, lambda problem: None)  # Its own proxies report problems.
-    ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
+    has_ports = is_enabled(store, PEERED_PORTS, watch)
+    ports = _named_ports(_list_port_owners(store, service, proxies, watch), settings) if has_ports else []
     decisions, *namespace_decisions = _decide_callers(store, service, peer, default_allow, watch)
     callers = allowed_callers(decisions)
     meta = PeeringServiceMeta(
@@ -254,11 +258,22 @@ def _decide_callers(
     return by_namespace
 
 
+def _list_port_owners(
+    store: Store, service: ServiceRef, proxies: Sequence[CheckServiceNode], watch: Watch
+) -> Sequence[CheckServiceNode]:
+    """Return proxies, with the instances in place of terminating gateways, which register no named ports."""
+    sidecars = [row for row in proxies if not (row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY)]
+    if len(sidecars) == len(proxies):
+        return proxies
+    catalog = store.catalog.within(service.namespace)
+    return [*sidecars, *catalog.with_checks(catalog.service_instances(service.name, watch)[0])]
+
+
 def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> list[PeeredPort]:
     """Return the named ports common to all working proxies: our gateways pick any proxy, whatever the port."""
     healthy = [row for row in proxies if _worst_status(row.checks or ()) != CRITICAL] or proxies
     services = [row.service for row in healthy if row.service is not None]
-    if any(service.kind != CONNECT_PROXY for service in services):
+    if not services or any(service.connect.native for service in services):
         return []  # A service with native mesh TLS accepts calls at the ports themselves.
     ports = [{port.name.lower(): port for port in served_ports(service)} for service in services]
     protocols, default_protocol = settings.section(PORT_PROTOCOLS), settings.protocol or "tcp"

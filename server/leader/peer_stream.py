@@ -11,10 +11,11 @@ import asyncio
 import hashlib
 import itertools
 import logging
+import math
 import re
 import time
 from collections.abc import Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -24,7 +25,7 @@ from eventloop.task_group import StaggeredTaskGroup
 from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.snapshot.peer_paths import CALLER_DELAY
+from mesh.snapshot.peer_paths import CALLER_DELAY, PeerPath
 from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
@@ -57,7 +58,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service, find_redundant_spellings, find_relay, without_details
+from server.leader.exports import exported_service, find_path, find_redundant_spellings, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -129,6 +130,14 @@ class PeerCall(Protocol):
 
     def resume_reading(self) -> None:
         """Resume reading from the peer."""
+
+
+class _EncodedService(NamedTuple):
+    """The resources of a service that a peer may see, the path of its calls, and the topics that those depend on."""
+
+    resources: dict[str, bytes]
+    path: PeerPath | None
+    topics: frozenset[Topic]
 
 
 class PeerStream:
@@ -365,14 +374,14 @@ class PeerStream:
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
-        is_direct = False
+        relay_at = 0.0  # When callers may be told that requests are relayed; never, while the path is direct.
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, is_relayed, topics = await run_or_offload(lambda: self._encode_service(name, service))
+                resources, path, topics = await run_or_offload(lambda: self._encode_service(name, service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -384,15 +393,19 @@ class PeerStream:
                 continue
             finally:
                 concurrent_changes.end()
-            was_direct, is_direct = is_direct, not is_relayed
-            if was_direct and is_relayed:  # Callers will accept only the gateways, which must have moved by then.
-                await asyncio.sleep(CALLER_DELAY)
-                continue
+            now = asyncio.get_running_loop().time()
+            if path is None:
+                relay_at = 0.0
+            elif path.is_relayed:  # Callers will accept only the gateways, which must have moved by then.
+                relay_at = min(relay_at, now + CALLER_DELAY)
+            else:
+                relay_at = math.inf
+            is_early = now < relay_at < math.inf
             digests = {resource_name: _digest(value) for resource_name, value in resources.items()}
-            if digests == sent:
+            if is_early or digests == sent:
                 watch.track(*topics)
                 if not concurrent_changes.affects(watch):
-                    await watch.wait(store.watches, MAX_WATCH)
+                    await watch.wait(store.watches, relay_at - now if is_early else MAX_WATCH)
                 await asyncio.sleep(DEBOUNCE)
                 continue
             for resource_name, value in resources.items():
@@ -400,16 +413,15 @@ class PeerStream:
                     await self._send_resource(SERVICE, resource_name, value)
             sent = digests
 
-    def _encode_service(self, name: str, service: ServiceRef) -> tuple[dict[str, bytes], bool, frozenset[Topic]]:
-        """Return a service's encoded resources for the peer, whether it is relayed, and the topics that were read."""
+    def _encode_service(self, name: str, service: ServiceRef) -> _EncodedService:
         context, watch = self._context, Watch()
         peer, datacenter, trust_domain = self._peering.name, context.datacenter, context.ca.trust_domain
         default_allow = context.acl.settings.allows_connections
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
         prefix = name.removesuffix(service.name)
         resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
-        is_relayed = find_relay(context.fsm.store, service, datacenter, watch) is not None
-        return resources, is_relayed, frozenset(watch.topics)
+        path = find_path(context.fsm.store, service, datacenter, watch)
+        return _EncodedService(resources, path, frozenset(watch.topics))
 
     # Imports
 

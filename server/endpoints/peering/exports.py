@@ -103,8 +103,8 @@ class Callers(NamedTuple):
     relayed: set[str]
     at_further_ports: set[str]
     """The peers that may connect only to the named ports other than the default one, to which no routes apply."""
-    consumers: set[str]
-    """The peers to which the service itself is exported."""
+    exports: ExportedServicesConfigEntry | None
+    """The entry as it applies to the service's namespace."""
     last_index: int
 
 
@@ -113,16 +113,15 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
     entries, namespace = store.config_entries, service.namespace
     exports, index = effective_exports(store, watch, namespace)
     index = max(index, gates_index(store))
-    consumers = consuming_peers(exports, service)
     if exports is None or not is_enabled(store, FULL_EXPORTS, watch):
-        return Callers(consumers, set(), set(), consumers, index)
+        return Callers(consuming_peers(exports, service), set(), set(), exports, index)
     if watch is not None:
         for kind in ROUTING_KINDS:
             watch.track(*topics.tracked_in(namespace, topics.entries_of_kind(kind)))
     direct, relayed, at_further_ports, visited = set[str](), set[str](), set[str](), {namespace}
     lookup = entries.lookup(watch, visited)
     if store.namespaces.enabled:  # Routes of other namespaces may lead to an exported service, but must wake no read.
-        relayed |= consumers
+        relayed = consuming_peers(exports, service)
     for name in list_aliases(store, service):
         if name.namespace != namespace or not (peers := consuming_peers(exports, name)):
             continue
@@ -138,7 +137,7 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
         target = find_peer_target(name, lookup, datacenter)
         if service in (name, target.service):
             connecting.update(peers if name == service else calling_peers(exports, name, target))
-    return Callers(direct, relayed, at_further_ports - direct, consumers, max(index, entries.index_in(*visited)))
+    return Callers(direct, relayed, at_further_ports - direct, exports, max(index, entries.index_in(*visited)))
 
 
 def list_aliases(store: Store, service: ServiceRef) -> set[ServiceRef]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import hashlib
 import hmac
 import ipaddress
 import re
@@ -11,7 +12,7 @@ from operator import attrgetter
 import msgspec
 
 from mesh import naming
-from mesh.exports import uses_mesh_gateways
+from mesh.exports import consuming_peers, uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
 from mesh.services.metadata import pairs_problem
@@ -27,6 +28,7 @@ from model.namespaces import DEFAULT_PARTITION
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
+from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import (
     ACTIVE,
@@ -180,7 +182,8 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     bundles, index = _select_trusted(bundles, is_enabled(store, FULL_EXPORTS, watch)), max(index, gates_index(store))
     if not args.name:
         return IndexedTrustBundles(bundles=bundles, index=index)
-    callers = find_callers(store, ServiceRef(args.name, namespace), context.datacenter, watch)
+    service = ServiceRef(args.name, namespace)
+    callers = find_callers(store, service, context.datacenter, watch)
     # Callers from a datacenter of our own federation are local ones: a peer's intentions would apply to all those.
     bundles = [item for item in bundles if item.trust_domain.lower() != context.ca.trust_domain.lower()]
     peerings, changed = store.peerings.list_all(watch)
@@ -189,10 +192,18 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     return IndexedTrustBundles(
         bundles=[item for item in bundles if item.peer_name in callers.direct | callers.at_further_ports],
         further_ports_only=sorted(callers.at_further_ports) or None,
-        consumers=sorted(callers.consumers) or None,
+        consumers=sorted(consuming_peers(callers.exports, service) & {item.peer_name for item in bundles}) or None,
+        exports_digest=_digest_exports(callers.exports, bundles),
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
         index=max(index, changed, callers.last_index),
     )
+
+
+def _digest_exports(exports: ExportedServicesConfigEntry | None, bundles: list[PeeringTrustBundle]) -> str:
+    if exports is None or not bundles:
+        return ""
+    trusted = [(item.peer_name, item.trust_domain, item.root_pems) for item in bundles]
+    return hashlib.blake2b(msgspec.msgpack.encode((exports.services, trusted)), digest_size=16).hexdigest()
 
 
 def _select_trusted(bundles: list[PeeringTrustBundle], may_share: bool) -> list[PeeringTrustBundle]:

@@ -141,7 +141,39 @@ async def test_the_end_of_an_export_applies_at_once(world) -> None:
     assert await list_callers(world, admin) == ((), EAST)
     assert await list_callers(world, web) == (EAST, EAST)
     await export(world, "other")
+    assert await list_callers(world, admin) == ((), ())
     assert await observe_paths(world, web) == (False, False, False)
+
+
+async def test_the_deletion_of_a_peering_applies_at_once(world) -> None:
+    web = await world.sidecar("web")
+    other = PeeringTrustBundle(trust_domain="other.consul", peer_name="west", root_pems=["other root"])
+    await world.server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(Peering(id="2", name="west"))))
+    await world.server.raft.propose(encode_command(CommandType.PEERING_TRUST_BUNDLE, other))
+    assert await observe_paths(world, web) == DIRECT
+    deletion = PeeringWrite(Peering(id="1", name="east", state=DELETING))
+    await world.server.raft.propose(encode_command(CommandType.PEERING, deletion))
+    assert await list_callers(world, web) == ((), ())
+
+
+async def test_a_service_accepts_a_peer_for_a_while_after_the_routes_have_left_it(world) -> None:
+    admin = await world.sidecar("admin", "10.0.0.2")
+    await world.write(Kind="service-splitter", Name="web", Splits=[{"Service": "admin", "Weight": 100}])
+    assert await observe_paths(world, admin) == DIRECT
+    await route_to(world, Service="other")
+    assert await observe_paths(world, admin) == (True, True, True)  # The gateway cannot keep the other server name.
+    await world.write(Kind="service-splitter", Name="web", Splits=[{"Service": "other", "Weight": 100}])
+    assert await observe_paths(world, admin, 1) == (True, True, True)
+    assert await observe_paths(world, admin, OVERLAP) == (True, False, False)
+
+
+async def test_a_peer_learns_the_named_ports_behind_a_terminating_gateway(world) -> None:
+    ports = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "metrics", "Port": 9090}]
+    await world.register("web", "10.0.0.1", Service="web", Ports=ports)
+    await world.register("exit", "10.0.0.8", Service="exit", Kind="terminating-gateway", Port=8443)
+    await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}])
+    await compose_gateway(world)
+    assert [(port.name, port.port) for port in offer(world).ports] == [("http", 8080), ("metrics", 9090)]
 
 
 async def test_no_server_name_chooses_a_cluster_with_the_gateways_identity(world) -> None:

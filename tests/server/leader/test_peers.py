@@ -219,3 +219,7 @@ async def test_callers_learn_of_a_first_router_only_after_the_gateways(monkeypat
         await asyncio.sleep(4 * peer_stream.DEBOUNCE)
         assert running._send_resource.call_count == 2
         assert running._send_resource.call_args != new._send_resource.call_args
+
+        monkeypatch.setattr(peer_stream, "CALLER_DELAY", 0.01)
+        await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/b"}}}])
+        await until_async(lambda: running._send_resource.call_args == new._send_resource.call_args)
