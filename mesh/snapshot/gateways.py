@@ -302,7 +302,10 @@ def _choose_path(
 
 def _compose_further_ports(draft: Draft, relays: Iterable[FilterChain], service: ServiceRef) -> list[FilterChain]:
     """Return the chains that pass calls to the named ports of a relayed service on unread."""
-    ports = draft.instances(Endpoints(service.name, draft.datacenter, namespace=service.namespace)).ports
+    dependency = Endpoints(service.name, draft.datacenter, namespace=service.namespace)
+    ports = (instances := draft.instances(dependency)).ports
+    if instances.has_gateways:
+        ports += draft.instances(msgspec.structs.replace(dependency, connect=False)).ports
     protocols = tuple(map(port_protocol, dict(ports)))
     unread = FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS, protocols=protocols)
     return [msgspec.structs.replace(unread, server_names=relay.server_names) for relay in relays if protocols]
@@ -538,7 +541,8 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     is_exported = bool(authorization_rules.peers) and outside is None and _has_full_exports(draft)
     peered_name = _find_peered_name(draft, link.service, egresses) if is_exported else ""
     for egress in egresses:
-        peers = tuple(peer for peer, _ in authorization_rules.peers) if egress.name == peered_name else ()
+        rules = authorization_rules if egress.port else authorization_rules.at_default_port()
+        peers = tuple(peer for peer, _ in rules.peers) if egress.name == peered_name else ()
         host = "" if is_address(egress.address) else egress.address
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or host) if tls is not None else None
         name = naming.cluster_variant(egress.name, egress.port)
@@ -560,7 +564,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
         draft.add_cluster(cluster, egress.endpoints)
         to_cluster = (WeightedCluster(name),)
         numbers = {endpoint.port for endpoint in egress.endpoints or ()}
-        at_port = policies_for_port(authorization_rules, numbers.pop() if len(numbers) == 1 else 0)
+        at_port = policies_for_port(rules, numbers.pop() if len(numbers) == 1 else 0)
         handler: TcpProxy | HttpProxy = TcpProxy(to_cluster, authorization=at_port, idle_timeout=idle_timeout)
         if protocol != "tcp":
             route = Route(
@@ -581,7 +585,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
                 True,
                 max_headers_kb=max_headers_kb(settings),
                 service=label,
-                trust_domains=authorization_rules.trust_domains if peers else (),
+                trust_domains=rules.trust_domains if peers else (),
             )
         stat_prefix = naming.upstream_stats(link.service, datacenter)
         server_tls = ServerTls(

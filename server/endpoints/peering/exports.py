@@ -12,7 +12,7 @@ from mesh.peer_targets import calling_peers, find_peer_target, find_relay_target
 from mesh.sameness import expand_exports
 from model.errors import RpcError
 from model.feature_gates import FULL_EXPORTS
-from model.kinds import ROUTING_KINDS
+from model.kinds import ROUTING_KINDS, ServiceKind
 from model.namespaces import ANY_NAMESPACE, Stored, stored
 from model.store import topics
 from model.store.watches import Watch
@@ -33,6 +33,7 @@ from model.structs.peering import (
     ResolvedExportedService,
     ServiceConsumers,
 )
+from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import read
@@ -129,15 +130,26 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
         if (chain := find_relayed_chain(name, lookup, datacenter)) is not None:
             if any(target.service_ref == service for target in find_relay_targets(chain, exports)):
                 relayed |= peers
-            proxies, changed = store.catalog.within(namespace).connect_instances(service.name, watch)
+            has_further_ports, changed = _has_further_ports(store, service, watch)
             index = max(index, changed)
-            if not any(len(row.service.proxy.local_service_ports or ()) > 1 for row in proxies):
+            if not has_further_ports:
                 continue  # Only calls to further ports bypass the routes.
             connecting = at_further_ports
         target = find_peer_target(name, lookup, datacenter)
         if service in (name, target.service):
             connecting.update(peers if name == service else calling_peers(exports, name, target))
     return Callers(direct, relayed, at_further_ports - direct, exports, max(index, entries.index_in(*visited)))
+
+
+def _has_further_ports(store: Store, service: ServiceRef, watch: Watch | None) -> tuple[bool, int]:
+    """Return whether a sidecar or a terminating gateway leads to several ports of a service, and the index."""
+    proxies, index = connect_instances(store, service, watch)
+    ports = [row.service.proxy.local_service_ports for row in proxies]
+    if any(row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in proxies):
+        instances, changed = store.catalog.within(service.namespace).service_instances(service.name, watch)
+        ports += (row.service.ports for row in instances)
+        index = max(index, changed)
+    return any(len(item or ()) > 1 for item in ports), index
 
 
 def list_aliases(store: Store, service: ServiceRef) -> set[ServiceRef]:

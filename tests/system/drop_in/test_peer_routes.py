@@ -271,6 +271,37 @@ def test_a_further_port_leads_a_peer_past_no_route(exporter, importer, tmp_path)
         export(far, *EXPORTED)
 
 
+@pytest.mark.usefixtures("from_lictor", "ports")
+def test_a_further_port_behind_a_terminating_gateway_is_not_routed(exporter, importer, tmp_path):
+    far, main, further = exporter.server, Service("main"), Service("metrics")
+    for service in (main, further):
+        exporter.mesh.callback(service.shutdown)
+    named = [{"Name": item.name, "Port": item.server_port, "Default": item is main} for item in (main, further)]
+    far.put("agent/service/register", {"Name": "outside", "Ports": named})
+    far.write_entry("terminating-gateway", "exit", Services=[{"Name": "legacy"}, {"Name": "outside"}])
+    far.write_entry("service-router", "outside", Routes=[route("/admin", "admin")])
+    far.write_entry("service-intentions", "outside", Sources=[allow("root")])
+    export(far, *EXPORTED, "outside")
+    default_port, further_port = free_ports(2)
+    upstream = {"DestinationName": "outside", "DestinationPeer": "far", "LocalBindPort": default_port}
+    upstreams = [upstream, upstream | {"DestinationPort": "metrics", "LocalBindPort": further_port}]
+
+    def call_past_routes(caller, port_name):
+        server_name = f"outside.default.default.dc1.external.{trust_domain(far)}"
+        gateway = far.get("agent/service/exit")["Port"]
+        return call_as(importer, caller, tmp_path, gateway, server_name, protocols=[f"lictor-port/{port_name}"])
+
+    try:
+        with Mesh(importer, tmp_path / "mesh") as mesh:
+            mesh.service("root", proxy={"Upstreams": upstreams})
+            until(lambda: call(further_port, "/admin") == (200, "metrics"))
+            until(lambda: [call(default_port, path) for path in ("/", "/admin")] == [(200, "main"), (200, "admin")])
+        assert [call_past_routes(caller, "metrics") for caller in ("root", "web")] == [200, 403]
+        assert call_past_routes("root", "main") == 0
+    finally:
+        export(far, *EXPORTED)
+
+
 @pytest.mark.usefixtures("from_lictor")
 def test_a_route_cannot_name_another_caller(exporter, importer, ports):
     headers = {"Set": claim_to_be(importer, "root")}
