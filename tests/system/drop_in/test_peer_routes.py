@@ -273,6 +273,8 @@ def test_a_further_port_leads_a_peer_past_no_route(exporter, importer, tmp_path)
 
 @pytest.mark.usefixtures("from_lictor", "ports")
 def test_a_further_port_behind_a_terminating_gateway_is_not_routed(exporter, importer, tmp_path):
+    if importer.program != LabAgent.program:
+        pytest.skip("Consul 1.16 has no named ports")
     far, main, further = exporter.server, Service("main"), Service("metrics")
     for service in (main, further):
         exporter.mesh.callback(service.shutdown)
