@@ -67,7 +67,7 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     """
     if not accepted.body or accepted.successor:
         return None
-    tables, chains = _describe_tables(rejected.layout), []
+    tables, kept, chains = _describe_tables(rejected.layout), dict(list_chains(rejected)), []
     for chain, admission in accepted.layout.chains:
         if (table := tables.get(admission.route_table)) is not None:
             admission = msgspec.structs.replace(
@@ -77,15 +77,17 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
                 destinations=table.destinations,
                 guards=tuple(guard for guard in admission.guards if guard in table.guards),
             )
-        elif admission.is_http and admission.authorization is not None:
-            return None
+        elif admission.is_http and admission.authorization is not None:  # Its table no longer gets new rules.
+            if chain not in kept:
+                return None
+            admission = kept[chain]
         chains.append((chain, admission))
     had_retired = {chain.name for chain in accepted.retired}
     retired = tuple(chain for chain in rejected.retired if chain.name in had_retired)
     layout = msgspec.structs.replace(accepted.layout, chains=tuple(chains))
     state = ListenerState(layout, accepted.body, retired=retired)
     _, has_revoked = _find_allowed(state, rejected.layout)
-    return None if has_revoked else _with_epochs(state, dict(list_chains(rejected)), rejected, epoch)
+    return None if has_revoked else _with_epochs(state, kept, rejected, epoch)
 
 
 class _TableRules(NamedTuple):

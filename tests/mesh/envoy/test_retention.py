@@ -382,6 +382,24 @@ async def test_a_right_that_only_the_routes_have_granted_is_known_after_a_reconn
     assert envoy.chains("public") and before.isdisjoint(envoy.chains())
 
 
+async def test_a_grant_closes_no_gateway_that_rejects_another_services_protocol():
+    envoy = Envoy()
+    for name in ("web", "db"):
+        await envoy.write(Kind="service-defaults", Name=name, Protocol="http")
+        await envoy.register(name, "10.0.0.1", Service=name, Port=80)
+    await envoy.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}, {"Name": "db"}])
+    envoy.proxy = await envoy.register("exit", "10.0.0.7", Service="exit", Kind="terminating-gateway", Port=8443)
+    await envoy.allow("shop")
+    before, envoy.rejected_text = envoy.chains(), b"StdoutAccessLog"
+    await envoy.update(**LOGS)
+    await envoy.update(Kind="service-intentions", Name="db", Sources=[{"Name": "audit", "Action": "allow"}])
+    await envoy.update(Kind="service-defaults", Name="db", Protocol="tcp")
+    await envoy.allow("shop", "batch")
+    assert before and envoy.delta.problems and envoy.chains() == before
+    await envoy.update(Kind="service-intentions", Name="db", Sources=[{"Name": "audit", "Action": "deny"}])
+    assert not envoy.chains()  # The routes of `db` still admit that caller.
+
+
 async def test_a_guard_that_only_the_routes_have_disabled_is_known_after_a_reconnect():
     envoy, guard = await start("http", rejected_text=b"StdoutAccessLog"), lua("request:respond()")
     await envoy.update(**guard)
