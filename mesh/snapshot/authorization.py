@@ -78,7 +78,7 @@ def _list_calling_peers(draft: Draft, service: ServiceRef) -> tuple[list[TrustBu
     for bundle, path in sorted(earlier, key=lambda item: item[0].peer):
         name, bundles = bundle.peer, relayed if path.is_relayed else direct
         is_current = name in bundles and not bundles[name].further_ports_only
-        is_exported = name in access.consumers or (bool(digest) and path.exports_digest == digest)
+        is_exported = bundle in access.consumers or (bool(digest) and path.exports_digest == digest)
         if is_exported and not is_current:
             draft.kept_paths.add(path)
             bundles[name] = bundle

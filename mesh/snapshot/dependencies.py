@@ -273,7 +273,7 @@ class PeerAccess(NamedTuple):
 
     direct: tuple[TrustBundle, ...] = ()
     relayed: tuple[TrustBundle, ...] = ()
-    consumers: tuple[str, ...] = ()
+    consumers: tuple[TrustBundle, ...] = ()
     exports_digest: str = ""
 
 
@@ -291,8 +291,8 @@ class CallingPeers(Dependency[PeerAccess], frozen=True):
     def extract(self, reply: IndexedTrustBundles) -> PeerAccess:
         restricted = reply.further_ports_only or ()
         direct = (_convert_bundle(item, item.peer_name in restricted) for item in reply.bundles or () if item.root_pems)
-        relayed = map(_convert_bundle, reply.relayed or ())
-        return PeerAccess(tuple(direct), tuple(relayed), tuple(reply.consumers or ()), reply.exports_digest)
+        relayed, consumers = map(_convert_bundle, reply.relayed or ()), map(_convert_bundle, reply.consumers or ())
+        return PeerAccess(tuple(direct), tuple(relayed), tuple(consumers), reply.exports_digest)
 
 
 def _convert_bundle(bundle: PeeringTrustBundle, further_ports_only: bool = False) -> TrustBundle:

@@ -1,4 +1,4 @@
-"""Moves a peer's calls to another path through a mesh gateway, in an order in which none fails. Sans-IO.
+"""Moves a peer's calls to another path through a mesh gateway, opening it before the old one closes. Sans-IO.
 
 Routers, splitters and redirects decide which service gets the calls, and whether directly or relayed. Its proxies, the
 gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
@@ -8,7 +8,7 @@ gateways and the callers learn of a change separately, and the callers, being an
 3. Callers replace such direct connections after `CALLER_DELAY`. A gateway drains its relayed ones itself.
 4. The proxies of the services refuse the old path after `OVERLAP`.
 
-A proxy keeps only a path that it is serving, and only if no export of it can have ended. Intentions apply to both.
+A proxy keeps only a path that it is serving, and only while its export and the peer's roots stay. Intentions apply.
 """
 
 from collections.abc import Mapping, Set

@@ -161,8 +161,8 @@ class IndexedTrustBundles(Meta, frozen=True):
     """Those of the peers whose requests mesh gateways relay to the service."""
     further_ports_only: Annotated[list[str] | None, WIRE_OMIT] = None
     """The peers of `bundles` that may not connect to the service's default port."""
-    consumers: Annotated[list[str] | None, WIRE_OMIT] = None
-    """The trusted peers to which the service itself is exported."""
+    consumers: Annotated[list[PeeringTrustBundle] | None, WIRE_OMIT] = None
+    """Those of the peers to which the service itself is exported."""
     exports_digest: Annotated[str, WIRE_OMIT] = ""
     """Changes with the exports and the trusted peers, but not with the routing."""
 

@@ -189,10 +189,11 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     peerings, changed = store.peerings.list_all(watch)
     deleted = {row.name for row in peerings if row.state == DELETING}  # A bundle stays until the imports are gone.
     bundles = [item for item in bundles if item.peer_name not in deleted]
+    consumers = consuming_peers(callers.exports, service)
     return IndexedTrustBundles(
         bundles=[item for item in bundles if item.peer_name in callers.direct | callers.at_further_ports],
         further_ports_only=sorted(callers.at_further_ports) or None,
-        consumers=sorted(consuming_peers(callers.exports, service) & {item.peer_name for item in bundles}) or None,
+        consumers=[item for item in bundles if item.peer_name in consumers] or None,
         exports_digest=_digest_exports(callers.exports, bundles),
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
         index=max(index, changed, callers.last_index),

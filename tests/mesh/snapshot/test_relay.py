@@ -156,6 +156,17 @@ async def test_the_deletion_of_a_peering_applies_at_once(world) -> None:
     assert await list_callers(world, web) == ((), ())
 
 
+@pytest.mark.parametrize("roots", [[], ["their next root"]])
+async def test_an_earlier_path_keeps_no_root_that_the_peer_has_withdrawn(world, roots) -> None:
+    web = await world.sidecar("web")
+    await observe_paths(world, web)
+    await route_to(world, NumRetries=1)
+    assert await list_callers(world, web) == (EAST, EAST)
+    bundle = PeeringTrustBundle(trust_domain=THEIRS, peer_name="east", root_pems=roots)
+    await world.server.raft.propose(encode_command(CommandType.PEERING_TRUST_BUNDLE, bundle))
+    assert not any("their root" in item.roots for item in (await world.compose(web)).trust)
+
+
 async def test_a_service_accepts_a_peer_for_a_while_after_the_routes_have_left_it(world) -> None:
     admin = await world.sidecar("admin", "10.0.0.2")
     await world.write(Kind="service-splitter", Name="web", Splits=[{"Service": "admin", "Weight": 100}])
