@@ -1,9 +1,13 @@
 """A signal counts once, also if it arrives while the loop is reading another one."""
 
+import signal
 import subprocess
 import sys
 
 import pytest
+
+from eventloop.signals import handle_signal
+from tests.support.waiting import until_async
 
 PROGRAM = """
 import asyncio, signal, socket, sys, uvloop
@@ -37,3 +41,12 @@ signal.raise_signal(signal.SIGTERM)
 def test_one_signal_runs_its_callback_once_and_a_late_one_is_no_error(library):
     result = subprocess.run([sys.executable, "-c", PROGRAM, library], capture_output=True, text=True, check=False)
     assert result.stdout.split() == ["SIGTERM"] and not result.stderr
+
+
+async def test_a_signal_that_the_loop_has_not_handled_yet_goes_to_a_new_callback():
+    handled = []
+    handle_signal(signal.SIGUSR2, handled.append, "old")
+    signal.raise_signal(signal.SIGUSR2)
+    handle_signal(signal.SIGUSR2, handled.append, "new")
+    await until_async(lambda: handled)
+    assert handled == ["new"]
