@@ -1,7 +1,7 @@
 """Which instances get a peer's calls to an exported service. Pure.
 
-Mesh gateways pass those calls on unread, so resolvers and splitters apply to each connection. Only where that cannot
-work do they *relay* a service: they read its requests, and route each by the whole chain (`mesh.snapshot.relay`).
+Mesh gateways pass those calls on unread, so subsets apply to each connection. If requests have routes or lead to
+another service, gateways *relay* them: they read each, and route it by the whole chain (`mesh.snapshot.relay`).
 The gateway, the servers that describe the service to the peer, and the sidecar that trusts the peer must agree.
 """
 
@@ -116,22 +116,29 @@ def calling_peers(entry: ExportedServicesConfigEntry | None, exported: ServiceRe
 
 
 def has_routing(service: ServiceRef, lookup: Lookup) -> bool:
-    """Return whether a service has a router or a splitter, without which it is never relayed."""
+    """Return whether a service has a router or a splitter."""
     kinds = EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER
     return any(lookup(kind, service.name, service.namespace) is not None for kind in kinds)
 
 
-def is_relayed(chain: CompiledDiscoveryChain) -> bool:
-    """Return whether a chain has routes, or splits that change headers or lead to several services."""
+def may_be_relayed(service: ServiceRef, lookup: Lookup) -> bool:
+    """Return whether a service has one of the entries without which it is never relayed."""
+    resolver = lookup(EntryKind.SERVICE_RESOLVER, service.name, service.namespace)
+    return has_routing(service, lookup) or (resolver is not None and resolver.redirect is not None)
+
+
+def is_relayed(chain: CompiledDiscoveryChain, target: PeerTarget) -> bool:
+    """Return whether a chain for requests has routes, changes headers, or leads to another service or to several."""
     if chain.protocol not in L7_PROTOCOLS:
         return False
+    if chain.has_router or target.service != ServiceRef(chain.service_name, stored(chain.namespace)):
+        return True
     nodes, targets = chain.nodes or {}, chain.targets or {}
     splits = nodes[chain.start_node].splits or ()
     resolvers = filter(None, (nodes[split.next_node].resolver for split in splits))
     services = {targets[resolver.target].service_ref for resolver in resolvers}
     definitions = filter(None, (split.definition for split in splits))
-    changes_headers = any(item.request_headers or item.response_headers for item in definitions)
-    return chain.has_router or len(services) > 1 or changes_headers
+    return len(services) > 1 or any(item.request_headers or item.response_headers for item in definitions)
 
 
 def find_relay_targets(

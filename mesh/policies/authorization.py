@@ -127,6 +127,10 @@ class Authorization(Part, frozen=True):
     """The peers (name, domain) for whose services a mesh gateway may make requests; see `mesh.snapshot.relay`."""
     further_ports_only: tuple[str, ...] = ()
     """The names of the `peers` that would bypass the service's routes if they connected to its default port."""
+    consumers: tuple[tuple[str, str], ...] = ()
+    """The peers to which the service is exported. Their open connections may stay when routes lead new ones away."""
+    relayable: tuple[tuple[str, str], ...] = ()
+    """The peers whose streams an earlier route may have relayed here. The gateway ends those with their export."""
 
     def at_default_port(self) -> "Authorization":
         """Return the authorization without the peers that may connect only to further ports."""

@@ -7,7 +7,7 @@ What cannot be shown with little work counts as denied.
 import functools
 import ipaddress
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -44,9 +44,10 @@ class _Value(NamedTuple):
 def may_revoke(earlier: Authorization, was_http: bool, later: Authorization, is_http: bool) -> bool:
     """Return whether a connection or request that `earlier` allowed may be denied by `later`."""
     prover = _Prover()
-    before, after = _Rules(earlier, was_http, prover), _Rules(later, is_http, prover)
+    earlier_peers, later_peers = _list_peers(earlier, was_http, later)
+    before, after = _Rules(earlier, was_http, earlier_peers, prover), _Rules(later, is_http, later_peers, prover)
     try:
-        for peer, caller in _list_callers(earlier, later):
+        for peer, caller in _list_callers(earlier, later, earlier_peers):
             # Callers with equal intentions share one proof, unless it needs to know who they are.
             if not any(
                 prover.proves(before.allows(peer, caller, is_known), after.allows(peer, caller, is_known))
@@ -58,9 +59,24 @@ def may_revoke(earlier: Authorization, was_http: bool, later: Authorization, is_
     return False
 
 
-def _list_callers(earlier: Authorization, later: Authorization) -> Iterator[tuple[str, ServiceRef]]:
+def _list_peers(earlier: Authorization, was_http: bool, later: Authorization) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the trust domains of the peers that may have open calls, and of those whose calls may stay.
+
+    Routes are no rights, so calls outlive them. No gateway ends a direct connection, so that needs an export to stay.
+    """
+    direct = dict((*earlier.remotes, *earlier.consumers))
+    relayed = dict(earlier.relayed)
+    if was_http:
+        relayed.update(set(earlier.relayable) & set(later.relayable))
+    staying = {peer: domain for peer, domain in (*later.relayed, *later.relayable) if peer not in direct}
+    return relayed | direct, staying | dict((*later.remotes, *later.consumers))
+
+
+def _list_callers(
+    earlier: Authorization, later: Authorization, remotes: Iterable[str]
+) -> Iterator[tuple[str, ServiceRef]]:
     """Yield each kind of caller that could connect before, by peer; a wildcard is for those that no intention names."""
-    peers = {"", *dict(earlier.remotes), *dict(earlier.relayed)}
+    peers = {"", *remotes}
     callers = {(peer, side) for peer in peers for side in (ServiceRef(WILDCARD), EVERY_SERVICE)}
     callers.update((rule.source_peer, source_side(rule)) for rule in (*earlier.rules, *later.rules))
     for peer, caller in callers:
@@ -71,11 +87,13 @@ def _list_callers(earlier: Authorization, later: Authorization) -> Iterator[tupl
 class _Rules:
     """Converts an authorization into formulas."""
 
-    def __init__(self, authorization: Authorization, is_http: bool, prover: "_Prover") -> None:
+    def __init__(
+        self, authorization: Authorization, is_http: bool, peers: Mapping[str, str], prover: "_Prover"
+    ) -> None:
         self._authorization = authorization
         self._is_http = is_http
         self._prover = prover
-        self._peers = dict((*authorization.remotes, *authorization.relayed))
+        self._peers = peers
         self._issuers = {item.name: describe_issuer(item) for item in authorization.providers if item.definition}
         self._intentions = IntentionIndex(authorization.rules, authorization.has_namespaces)
         self._formulas: dict[object, Formula] = {}

@@ -3,7 +3,7 @@
     parts         the parts of a snapshot: listeners, route tables, clusters, endpoints, identities
     endpoints     the endpoints of instances, as far as proxies can connect to them
     dependencies  the data that a snapshot depends on, one small class for each query of the cluster
-    peer_paths    the order in which a peer's calls move between their two paths through a mesh gateway
+    peer_paths    the order in which a peer's calls move between their paths through a mesh gateway
     pod           the inbound side of a Pod that is behind several Services
     compose       `compose(registration, results)`: the snapshot, and its dependencies
 

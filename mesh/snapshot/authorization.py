@@ -15,7 +15,7 @@ from mesh.policies.selection import Policies, Workload, workload_of
 from mesh.snapshot.dependencies import CallingPeers, Entry, KeysAddress, PeerAccess
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint, TrustBundle
-from mesh.snapshot.peer_paths import PeerPath
+from mesh.snapshot.peer_paths import OVERLAP, RELAY_DRAIN, PeerPath
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.feature_gates import STRICT_INTENTIONS
 from model.go.json import to_json
@@ -45,7 +45,8 @@ def compose_authorization(
         rules, audit_rules = with_loose_claims(rules), audit_rules and with_loose_claims(audit_rules)
     if draft.registration.default_allow and draft.registration.reads_http:
         rules, audit_rules = _deny_early(draft, rules), audit_rules and _deny_early(draft, audit_rules)
-    peers, relayed = _list_calling_peers(draft, ServiceRef(service, namespace))
+    access = draft.require(CallingPeers(service, draft.datacenter, namespace=namespace)) or PeerAccess()
+    peers, relayed = _list_calling_peers(draft, ServiceRef(service, namespace), access)
     draft.peers.update((peer.peer, peer) for peer in peers)
     authorization = Authorization(
         service,
@@ -61,18 +62,24 @@ def compose_authorization(
         audit_rules=audit_rules,
         relayed=tuple((bundle.peer, bundle.trust_domain) for bundle in relayed),
         further_ports_only=tuple(peer.peer for peer in peers if peer.further_ports_only),
+        consumers=tuple((bundle.peer, bundle.trust_domain) for bundle in access.consumers),
+        relayable=access.relayable,
     )
     # All services behind a terminating gateway share one filter for tokens, so none may make it reject any.
     return compose_policies(draft, authorization, entries, workload is not None) if entries else authorization
 
 
-def _list_calling_peers(draft: Draft, service: ServiceRef) -> tuple[list[TrustBundle], list[TrustBundle]]:
+def _list_calling_peers(
+    draft: Draft, service: ServiceRef, access: PeerAccess
+) -> tuple[list[TrustBundle], list[TrustBundle]]:
     """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
-    access = draft.require(CallingPeers(service.name, draft.datacenter, namespace=service.namespace)) or PeerAccess()
     digest = access.exports_digest
-    current = {PeerPath(service, False, bundle, digest) for bundle in access.direct if not bundle.further_ports_only}
-    current |= {PeerPath(service, True, bundle, digest) for bundle in access.relayed}
-    draft.current_paths |= current
+    for bundle in access.direct:
+        if not bundle.further_ports_only:
+            draft.current_paths.add(PeerPath(service, False, OVERLAP, bundle, digest))
+    for bundle in access.relayed:
+        keep_for = RELAY_DRAIN + OVERLAP if bundle in access.consumers else OVERLAP
+        draft.current_paths.add(PeerPath(service, True, keep_for, bundle, digest))
     direct, relayed = {item.peer: item for item in access.direct}, {item.peer: item for item in access.relayed}
     earlier = [(path.peer, path) for path in draft.list_earlier_paths(service) if path.peer is not None]
     for bundle, path in sorted(earlier, key=lambda item: item[0].peer):

@@ -274,6 +274,7 @@ class PeerAccess(NamedTuple):
     direct: tuple[TrustBundle, ...] = ()
     relayed: tuple[TrustBundle, ...] = ()
     consumers: tuple[TrustBundle, ...] = ()
+    relayable: tuple[tuple[str, str], ...] = ()
     exports_digest: str = ""
 
 
@@ -292,7 +293,8 @@ class CallingPeers(Dependency[PeerAccess], frozen=True):
         restricted = reply.further_ports_only or ()
         direct = (_convert_bundle(item, item.peer_name in restricted) for item in reply.bundles or () if item.root_pems)
         relayed, consumers = map(_convert_bundle, reply.relayed or ()), map(_convert_bundle, reply.consumers or ())
-        return PeerAccess(tuple(direct), tuple(relayed), tuple(consumers), reply.exports_digest)
+        relayable = tuple(sorted((reply.relayable or {}).items()))
+        return PeerAccess(tuple(direct), tuple(relayed), tuple(consumers), relayable, reply.exports_digest)
 
 
 def _convert_bundle(bundle: PeeringTrustBundle, further_ports_only: bool = False) -> TrustBundle:

@@ -1,32 +1,26 @@
 """The snapshots of mesh gateways, which lead to other datacenters, and terminating ones, which lead out of the mesh."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh import naming
-from mesh.chains import L7_PROTOCOLS
-from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways, without_namespaces
-from mesh.load_balancers import HASHING
-from mesh.lookup import Lookup, WithoutNamespaces
+from mesh.exports import uses_mesh_gateways
+from mesh.lookup import WithoutNamespaces
 from mesh.naming import (
     LOCAL_GATEWAY_STATS,
     UNLINKED_STATS,
 )
-from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name, has_routing, is_relayed
+from mesh.peer_targets import find_peer_target
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
-from mesh.sameness import expand_exports
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, policies_for_port
 from mesh.snapshot.calls.limits import inbound_idle_timeout, max_headers_kb
 from mesh.snapshot.dependencies import (
     Datacenters,
     Defaults,
-    Dependency,
-    EnabledFeatures,
     Endpoints,
-    Entries,
     Entry,
     GatewayServices,
     Identity,
@@ -37,8 +31,10 @@ from mesh.snapshot.dependencies import (
     ServersByName,
     Services,
 )
-from mesh.snapshot.draft import Draft, Unavailable
-from mesh.snapshot.endpoints import MAX_WEIGHT, exposes_servers, is_address
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.endpoints import exposes_servers, is_address
+from mesh.snapshot.gateway_clusters import OUTLIERS, list_entries, local_cluster, subset_endpoints
+from mesh.snapshot.gateway_exports import Relays, compose_exports, has_full_exports
 from mesh.snapshot.mesh_gateways import Gateways, find_federated_gateways
 from mesh.snapshot.parts import (
     ClientTls,
@@ -48,63 +44,30 @@ from mesh.snapshot.parts import (
     HttpProxy,
     KeyPair,
     Listener,
-    OutlierDetection,
     RouteTable,
     ServerTls,
     TcpProxy,
     port_protocol,
 )
-from mesh.snapshot.peer_paths import PeerPath
-from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
 from mesh.snapshot.traffic import (
     alpn_protocols,
-    compose_balancing,
     hash_policies,
-    reachable_instances,
     subset_balancing,
     timeout_seconds,
 )
-from model.feature_gates import FULL_EXPORTS
 from model.go.durations import SECOND
 from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import Stored
-from model.structs.base import Query
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
-from model.structs.catalog_rpc import DCSpecificRequest, IndexedExportedServiceList
 from model.structs.config_entries import (
     ClientAddressConfig,
     DestinationConfig,
-    ExportedService,
-    ExportedServicesConfigEntry,
-    ServiceConsumer,
 )
-from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _DEFAULT_REQUEST_TIMEOUT = 15.0
-_OUTLIERS = OutlierDetection(max_ejection_percent=50)
-"""A gateway skips endpoints that keep failing. By default Envoy would skip none in a small cluster."""
-
-
-class ReadableExports(Dependency[ExportedServicesConfigEntry], frozen=True):
-    """The exports of the services that a token may read, for a mesh gateway that may not read their entry."""
-
-    method = "Internal.ExportedPeeredServices"
-    is_optional = True
-    datacenter: str
-
-    def request(self) -> Query:
-        return DCSpecificRequest(datacenter=self.datacenter)
-
-    def extract(self, reply: IndexedExportedServiceList) -> ExportedServicesConfigEntry:
-        lines = [
-            ExportedService(name=service.name, namespace=service.namespace, consumers=[ServiceConsumer(peer=peer)])
-            for peer, services in sorted((reply.services or {}).items())
-            for service in services or ()
-        ]
-        return ExportedServicesConfigEntry(services=lines)
 
 
 def bind_addresses(draft: Draft) -> Iterator[tuple[str, str, int]]:
@@ -181,185 +144,33 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         cluster = naming.datacenter_sni(datacenter, trust_domain)
         draft.add_cluster(_remote_cluster(draft, cluster, timeout), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
-    chains += _add_local_clusters(draft, trust_domain, timeout)
+    exported = _add_local_clusters(draft, trust_domain, timeout)
+    chains += exported.chains
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
         ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
         for name, addresses in (ours, *(draft.require(PeersServers(datacenter_name)) or ())):
             draft.add_cluster(_remote_cluster(draft, name, timeout), addresses)
-    chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS))
+    chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS, relayed_names=exported.draining))
     _add_listeners(draft, Listener("", "", 0, "", tuple(chains)))
 
 
-def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> list[FilterChain]:
-    """Add clusters for local services, under each name that callers request; returns the chains of relayed ones."""
+def _add_local_clusters(draft: Draft, trust_domain: str, timeout: float) -> Relays:
+    """Add clusters for local services, under each name that callers request."""
     datacenter, namespaces = draft.datacenter, draft.every_namespace
-    resolvers = _list_entries(draft, EntryKind.SERVICE_RESOLVER)
+    resolvers = list_entries(draft, EntryKind.SERVICE_RESOLVER)
     services = draft.require(Services(datacenter, namespace=namespaces)) or ()
     for reference in services:
         resolver = (resolvers or {}).get(reference)
         for subset, definition in _subsets(resolver):
-            endpoints = _subset_endpoints(draft, reference, definition)
+            endpoints = subset_endpoints(draft, reference, definition)
             if endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
             name = naming.service_sni(reference, datacenter, trust_domain, subset)
-            draft.add_cluster(_local_cluster(name, reference, resolver, timeout), endpoints)
+            draft.add_cluster(local_cluster(name, reference, resolver, timeout), endpoints)
     if resolvers is None:  # Without them, a peer's calls might reach the wrong instances.
-        return []
-    return list(_compose_exports(draft, services, resolvers, trust_domain, timeout))
-
-
-def _list_entries(draft: Draft, kind: str) -> dict[ServiceRef, Any] | None:
-    """Return the entries of a kind in all namespaces, by their services; None while they are unknown."""
-    entries = draft.require(Entries(kind, draft.datacenter, namespace=draft.every_namespace))
-    return None if entries is None else {ServiceRef(entry.name, entry.namespace): entry for entry in entries}
-
-
-def _compose_exports(
-    draft: Draft,
-    services: Iterable[ServiceRef],
-    resolvers: Mapping[ServiceRef, ServiceResolverConfigEntry],
-    trust_domain: str,
-    timeout: float,
-) -> Iterator[FilterChain]:
-    """Add clusters for the calls of peers, and yield the chains of relayed services. A name may have no instances."""
-    datacenter = draft.datacenter
-
-    def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        if kind == EntryKind.SERVICE_RESOLVER:
-            return resolvers.get(ServiceRef(name, namespace))
-        if kind == EntryKind.SERVICE_SPLITTER:
-            return (splitters or {}).get(ServiceRef(name, namespace))
-        if kind == EntryKind.SERVICE_ROUTER:
-            return (routers or {}).get(ServiceRef(name, namespace))
-        return draft.require(Entry(kind, name, datacenter))
-
-    lookup: Lookup = find
-    exports = expand_exports(lookup(*EXPORTS), lookup)
-    if isinstance(draft.results.get(Entry(*EXPORTS, datacenter)), Unavailable) and _has_full_exports(draft):
-        exports = draft.require(ReadableExports(datacenter, namespace=draft.every_namespace))
-    if exports is None:
-        return
-    splitters, routers = (_list_entries(draft, kind) for kind in (EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_ROUTER))
-    if splitters is None or routers is None:
-        return
-    if not draft.has_namespaces:
-        exports, lookup = without_namespaces(exports) or exports, WithoutNamespaces(find)
-    is_full = _has_full_exports(draft)
-    for exported in dict.fromkeys((*services, *resolvers, *splitters, *routers)):
-        if not consuming_peers(exports, exported):
-            continue
-        if exported in routers and not is_full:
-            draft.add_problem(f"service {exported}: its service-router applies to peers only with {FULL_EXPORTS}")
-        if (choice := _choose_path(draft, exported, lookup, is_full)) is None:
-            continue
-        target, relay = choice
-        if relay is not None:
-            relays = list(compose_relay(draft, relay, exports, trust_domain))
-            ports = _compose_further_ports(draft, relays, target.service)
-            yield from (*relays, *ports)
-            if not ports:
-                continue
-        peers = sorted(calling_peers(exports, exported, target))
-        endpoints = _target_endpoints(draft, target) if peers else ()
-        if endpoints == ():
-            continue
-        for peer in peers:
-            advertised = find_server_name(exported, target, lookup, datacenter, peer, trust_domain)
-            for name in dict.fromkeys((naming.peered_sni(exported, peer, trust_domain), advertised)):
-                cluster = _local_cluster(name, target.service, resolvers.get(target.service), timeout)
-                if len(target.shares) > 1:  # The policy `random` ignores weights.
-                    cluster = msgspec.structs.replace(cluster, balancing=compose_balancing(None))
-                draft.add_cluster(cluster, endpoints)
-
-
-def _choose_path(
-    draft: Draft, exported: ServiceRef, lookup: Lookup, is_full: bool
-) -> tuple[PeerTarget, CompiledDiscoveryChain | None] | None:
-    """Return the target of direct connections, and the chain if requests are relayed; None while that is unknown.
-
-    For a while, that may be the path from before a change: see `mesh.snapshot.peer_paths`.
-    """
-    direct, relayed = PeerPath(exported, is_relayed=False), PeerPath(exported, is_relayed=True)
-    earlier, may_relay = draft.list_earlier_paths(exported), is_full and has_routing(exported, lookup)
-    target = find_peer_target(exported, lookup, draft.datacenter, is_full)
-    if may_relay or relayed in earlier:
-        if (chain := draft.require(draft.local_chain(exported))) is None:
-            return None
-        if may_relay and is_relayed(chain):
-            if direct in earlier:
-                draft.kept_paths.add(direct)
-                return find_peer_target(exported, lookup, draft.datacenter, may_divert=False), None
-            draft.current_paths.add(relayed)
-            return target, chain
-        if relayed in earlier and target.service == exported and chain.protocol in L7_PROTOCOLS:
-            draft.kept_paths.add(relayed)
-            return target, chain
-    if target.service == exported:  # For another service, callers request another server name.
-        draft.current_paths.add(direct)
-    return target, None
-
-
-def _compose_further_ports(draft: Draft, relays: Iterable[FilterChain], service: ServiceRef) -> list[FilterChain]:
-    """Return the chains that pass calls to the named ports of a relayed service on unread."""
-    dependency = Endpoints(service.name, draft.datacenter, namespace=service.namespace)
-    ports = (instances := draft.instances(dependency)).ports
-    if instances.has_gateways:
-        ports += draft.instances(msgspec.structs.replace(dependency, connect=False)).ports
-    protocols = tuple(map(port_protocol, dict(ports)))
-    unread = FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS, protocols=protocols)
-    return [msgspec.structs.replace(unread, server_names=relay.server_names) for relay in relays if protocols]
-
-
-def _has_full_exports(draft: Draft) -> bool:
-    return FULL_EXPORTS in (draft.require(EnabledFeatures(draft.datacenter)) or ())
-
-
-def _target_endpoints(draft: Draft, target: PeerTarget) -> tuple[Endpoint, ...] | None:
-    """Return the endpoints for a peer's connections, weighted by the shares that have any; None if they are unknown."""
-    shares = []
-    for share in target.shares:
-        candidates = [_subset_endpoints(draft, target.service, subset) for subset in share.subsets]
-        shares.append((share.weight, next((candidate for candidate in candidates if candidate != ()), ())))
-    if len(shares) == 1:
-        return shares[0][1]
-    weights: dict[Endpoint, float] = {}
-    for weight, endpoints in shares:
-        if endpoints is None:
-            return None
-        total = sum(endpoint.weight for endpoint in endpoints)
-        for endpoint in endpoints:
-            weights[endpoint] = weights.get(endpoint, 0) + weight / 100 * endpoint.weight / total
-    return tuple(
-        msgspec.structs.replace(endpoint, weight=max(1, round(part * MAX_WEIGHT))) for endpoint, part in weights.items()
-    )
-
-
-def _subset_endpoints(draft: Draft, service: ServiceRef, subset: ServiceResolverSubset) -> tuple[Endpoint, ...] | None:
-    dependency = Endpoints(
-        service.name,
-        draft.datacenter,
-        filter=subset.filter,
-        only_passing=subset.only_passing,
-        namespace=service.namespace,
-    )
-    return reachable_instances(draft, dependency).endpoints
-
-
-def _local_cluster(
-    name: str, service: ServiceRef, resolver: ServiceResolverConfigEntry | None, timeout: float
-) -> Cluster:
-    own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
-    balancer = resolver.load_balancer if resolver is not None else None
-    is_hashing = balancer is not None and balancer.policy in HASHING  # That needs to read requests.
-    return Cluster(
-        name,
-        service.name,
-        connect_timeout=own_timeout or timeout,
-        outliers=_OUTLIERS,
-        balancing=compose_balancing(None if is_hashing else balancer),
-        namespace=service.namespace,
-    )
+        return Relays()
+    return compose_exports(draft, services, resolvers, trust_domain, timeout)
 
 
 def _remote_cluster(draft: Draft, name: str, timeout: float, service: ServiceRef = ServiceRef("")) -> Cluster:
@@ -368,7 +179,7 @@ def _remote_cluster(draft: Draft, name: str, timeout: float, service: ServiceRef
         name,
         service.name,
         connect_timeout=timeout,
-        outliers=_OUTLIERS,
+        outliers=OUTLIERS,
         keepalive=_keepalive(draft.settings),
         namespace=service.namespace,
     )
@@ -538,7 +349,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     connect_timeout = own_timeout or draft.settings.milliseconds("connect_timeout_ms") or 5.0
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
     egresses = list(_list_egresses(draft, link, trust_domain, outside, resolver))
-    is_exported = bool(authorization_rules.peers) and outside is None and _has_full_exports(draft)
+    is_exported = bool(authorization_rules.peers) and outside is None and has_full_exports(draft)
     peered_name = _find_peered_name(draft, link.service, egresses) if is_exported else ""
     for egress in egresses:
         rules = authorization_rules if egress.port else authorization_rules.at_default_port()
@@ -556,7 +367,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             protocol=protocol,
             tls=own_tls,
             connect_timeout=egress.subset.connect_timeout / SECOND or connect_timeout,
-            outliers=_OUTLIERS,
+            outliers=OUTLIERS,
             balancing=subset_balancing(egress.subset, balancer),
             keepalive=_keepalive(draft.settings),
             namespace=namespace,

@@ -357,6 +357,8 @@ class FilterChain(Part, frozen=True):
     """The ports at its addresses that it leaves to the default chain."""
     pod_ip_versions: tuple[int, ...] = ()
     """Those of the addresses of its `pods`."""
+    relayed_names: tuple[str, ...] = ()
+    """At a mesh gateway, the server names that it relays. For TCP: those whose relayed connections may stay."""
 
 
 class Listener(Part, frozen=True):

@@ -3,31 +3,48 @@
 Routers, splitters and redirects decide which service gets the calls, and whether directly or relayed. Its proxies, the
 gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
 
-1. The proxies of the services accept the new path at once.
-2. Gateways change between relaying and leading directly to the exported service itself after `GATEWAY_DELAY`.
-3. Callers replace such direct connections after `CALLER_DELAY`. A gateway drains its relayed ones itself.
-4. The proxies of the services refuse the old path after `OVERLAP`.
+1. The proxies of the services accept the new path at once, and gateways a new server name.
+2. After `GATEWAY_DELAY`, gateways begin or cease to relay, and callers are told the new server name.
+3. After `CALLER_DELAY`, callers replace their direct connections by relayed ones.
+4. After `OVERLAP`, the proxies of the services refuse the old path, and gateways the old server name.
+5. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
 
 A proxy keeps only a path that it is serving, and only while its export and the peer's roots stay. Intentions apply.
 """
 
 from collections.abc import Mapping, Set
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from mesh.peer_targets import PeerTarget
 from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog import ServiceRef
 
-GATEWAY_DELAY, CALLER_DELAY, OVERLAP = 1.0, 3.0, 6.0
+GATEWAY_DELAY, CALLER_DELAY, OVERLAP, RELAY_DRAIN = 1.0, 3.0, 6.0, 600.0
 """Seconds from the change."""
 
 
-class PeerPath(NamedTuple):
-    """One path to a service. A mesh gateway has the same for all peers, and so has neither of the last two fields."""
+class PeerName(NamedTuple):
+    """The server name by which a peer calls an exported service directly."""
+
+    peer: str
+    server_name: str
+
+
+@dataclass(frozen=True, slots=True)
+class PeerPath:
+    """One path to a service, and the seconds for which it may be kept after a change.
+
+    The proxy of a service has one for each `peer`. A mesh gateway has one for each `name`, and some for all peers.
+    """
 
     service: ServiceRef
     is_relayed: bool
+    keep_for: float
     peer: TrustBundle | None = None
     exports_digest: str = ""
+    name: PeerName | None = None
+    target: PeerTarget | None = field(default=None, hash=False)
 
 
 class PeerPaths(NamedTuple):
@@ -56,9 +73,7 @@ class PathHistory:
     def record(self, paths: PeerPaths, now: float) -> None:
         """Record the paths of a new snapshot."""
         self._current = paths.current
-        self._deadlines = {
-            path: self._deadlines.get(path, now + (OVERLAP if path.peer else GATEWAY_DELAY)) for path in paths.kept
-        }
+        self._deadlines = {path: self._deadlines.get(path, now + path.keep_for) for path in paths.kept}
 
     @property
     def next_deadline(self) -> float | None:

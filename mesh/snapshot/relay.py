@@ -78,7 +78,8 @@ def compose_relay(
         versions=draft.tls_versions(incoming=True),
     )
     server_names = tuple(naming.peered_sni(service, peer, trust_domain) for peer in bundles)
-    yield FilterChain(with_filters(proxy, traffic.routes), naming.relay_stats(service), tls, server_names)
+    stat_prefix = naming.relay_stats(service)
+    yield FilterChain(with_filters(proxy, traffic.routes), stat_prefix, tls, server_names, relayed_names=server_names)
 
 
 def _checks_relayed_callers(draft: Draft, service: ServiceRef) -> bool:

@@ -163,6 +163,8 @@ class IndexedTrustBundles(Meta, frozen=True):
     """The peers of `bundles` that may not connect to the service's default port."""
     consumers: Annotated[list[PeeringTrustBundle] | None, WIRE_OMIT] = None
     """Those of the peers to which the service itself is exported."""
+    relayable: Annotated[dict[str, str] | None, WIRE_OMIT] = None
+    """The trust domains, by peer, of all those whose requests some routing may once have relayed to the service."""
     exports_digest: Annotated[str, WIRE_OMIT] = ""
     """Changes with the exports and the trusted peers, but not with the routing."""
 

@@ -20,7 +20,6 @@ from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import served_ports, virtual_port
-from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
@@ -126,13 +125,15 @@ def exported_service(
     return {name: rows, name + PROXY_SUFFIX: proxies}
 
 
-def find_path(store: Store, service: ServiceRef, datacenter: str, watch: Watch) -> PeerPath | None:
-    """Return the path of our gateways to an exported service; None if they lead directly to another one."""
+def find_direct_name(
+    store: Store, service: ServiceRef, peer: str, datacenter: str, trust_domain: str, watch: Watch
+) -> str | None:
+    """Return the server name by which our gateways pass a peer's connections on; None if they relay its requests."""
     lookup, is_full = store.config_entries.lookup(watch), is_enabled(store, FULL_EXPORTS, watch)
     if is_full and find_relayed_chain(service, lookup, datacenter) is not None:
-        return PeerPath(service, is_relayed=True)
-    is_diverted = find_peer_target(service, lookup, datacenter, is_full).service != service
-    return None if is_diverted else PeerPath(service, is_relayed=False)
+        return None
+    target = find_peer_target(service, lookup, datacenter, is_full)
+    return find_server_name(service, target, lookup, datacenter, peer, trust_domain)
 
 
 def _with_last_resort(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:

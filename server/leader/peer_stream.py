@@ -11,7 +11,6 @@ import asyncio
 import hashlib
 import itertools
 import logging
-import math
 import re
 import time
 from collections.abc import Iterable
@@ -25,7 +24,7 @@ from eventloop.task_group import StaggeredTaskGroup
 from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.snapshot.peer_paths import CALLER_DELAY, PeerPath
+from mesh.snapshot.peer_paths import CALLER_DELAY, GATEWAY_DELAY
 from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
@@ -58,7 +57,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service, find_path, find_redundant_spellings, without_details
+from server.leader.exports import exported_service, find_direct_name, find_redundant_spellings, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -133,10 +132,10 @@ class PeerCall(Protocol):
 
 
 class _EncodedService(NamedTuple):
-    """The resources of a service that a peer may see, the path of its calls, and the topics that those depend on."""
+    """The resources of a service that a peer may see, its `find_direct_name`, and the topics that those depend on."""
 
     resources: dict[str, bytes]
-    path: PeerPath | None
+    direct_name: str | None
     topics: frozenset[Topic]
 
 
@@ -374,14 +373,15 @@ class PeerStream:
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
-        relay_at = 0.0  # When callers may be told that requests are relayed; never, while the path is direct.
+        sent_name: str | None = None
+        moved_at: float | None = None  # Since when the direct path that callers know is not the current one.
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, path, topics = await run_or_offload(lambda: self._encode_service(name, service))
+                resources, direct_name, topics = await run_or_offload(lambda: self._encode_service(name, service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -394,18 +394,17 @@ class PeerStream:
             finally:
                 concurrent_changes.end()
             now = asyncio.get_running_loop().time()
-            if path is None:
-                relay_at = 0.0
-            elif path.is_relayed:  # Callers will accept only the gateways, which must have moved by then.
-                relay_at = min(relay_at, now + CALLER_DELAY)
-            else:
-                relay_at = math.inf
-            is_early = now < relay_at < math.inf
+            wait = 0.0
+            if sent_name is not None and direct_name != sent_name:  # The gateways must be ready for the callers.
+                moved_at = now if moved_at is None else moved_at
+                wait = moved_at + (CALLER_DELAY if direct_name is None else GATEWAY_DELAY) - now
+            if not (is_early := wait > 0):
+                sent_name, moved_at = direct_name, None
             digests = {resource_name: _digest(value) for resource_name, value in resources.items()}
             if is_early or digests == sent:
                 watch.track(*topics)
                 if not concurrent_changes.affects(watch):
-                    await watch.wait(store.watches, relay_at - now if is_early else MAX_WATCH)
+                    await watch.wait(store.watches, wait if is_early else MAX_WATCH)
                 await asyncio.sleep(DEBOUNCE)
                 continue
             for resource_name, value in resources.items():
@@ -420,8 +419,8 @@ class PeerStream:
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
         prefix = name.removesuffix(service.name)
         resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
-        path = find_path(context.fsm.store, service, datacenter, watch)
-        return _EncodedService(resources, path, frozenset(watch.topics))
+        direct_name = find_direct_name(context.fsm.store, service, peer, datacenter, trust_domain, watch)
+        return _EncodedService(resources, direct_name, frozenset(watch.topics))
 
     # Imports
 

@@ -28,6 +28,8 @@ class Service(ThreadingHTTPServer):
         self.headers: dict[str, str] = {}
         self.lines = http.client.HTTPMessage()
         """The headers with all their values."""
+        self.release = threading.Event()
+        """The responses for paths that end in `/held` have no body until it is set."""
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
@@ -44,6 +46,9 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_response(500 if self.path.startswith("/broken") else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        if self.path.endswith("/held"):
+            self.wfile.flush()
+            self.server.release.wait(30)
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:

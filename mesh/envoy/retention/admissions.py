@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from mesh.entries.external_hosts import parse_network
 from mesh.envoy.system_roots import CERTIFICATE
-from mesh.naming import PASSTHROUGH_CLUSTER, POD_ADDRESS_STATS, outbound_stats
+from mesh.naming import LOCAL_GATEWAY_STATS, PASSTHROUGH_CLUSTER, POD_ADDRESS_STATS, outbound_stats, owned_name
 from mesh.policies.authorization import Authorization
 from mesh.policies.revocation import describe_issuer, may_revoke
 from mesh.requests import Part, RequestMatch, Route
@@ -58,6 +58,8 @@ class Admission(Part, frozen=True):
     """Whether it leads to another proxy, which decides."""
     route_table: str = ""
     """The table that has its rules for requests, without the prefix of an owner."""
+    relayed_names: tuple[str, ...] = ()
+    """See `FilterChain`."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -79,6 +81,15 @@ class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
     def decides_access(self) -> bool:
         """Whether some chain does not leave the decision to another proxy."""
         return not all(admission.is_delegated for _, admission in self.chains)
+
+    @property
+    def route_tables(self) -> set[str]:
+        """The names, as Envoy has them, of the tables with its rules for requests."""
+        return {self.name_for_envoy(admission.route_table) for _, admission in self.chains if admission.route_table}
+
+    def name_for_envoy(self, name: str) -> str:
+        """Return the name of a resource of its proxy, with the prefix of the owner."""
+        return owned_name(self.owner, name) if self.owner else name
 
 
 def describe_admissions(
@@ -150,6 +161,8 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
         guards += (f"port {other.server_names[0]}" for other in numbered if _restricts(other, proxy, tables))
     elif chain.stat_prefix == POD_ADDRESS_STATS:
         fallbacks = (f"{POD_ADDRESS_STATS} tls {ANY_PORT}",)
+    elif chain.relayed_names or chain.stat_prefix == LOCAL_GATEWAY_STATS:  # A mesh gateway passes all others on.
+        fallbacks = (f"{LOCAL_GATEWAY_STATS} 0",)
     elif listener.redirected and tls is None and chain.port:  # A Pod has a chain for all other ports.
         fallbacks = (f"{chain.stat_prefix} 0",)
     elif listener.redirected and tls is None and not chain.plain_only:
@@ -167,6 +180,7 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
             routes=routes,
             fallbacks=fallbacks,
             route_table=table.name,
+            relayed_names=chain.relayed_names,
         )
     if isinstance(proxy, UdpTunnel):
         guards.append(f"failing {proxy.is_failing}")
@@ -175,7 +189,15 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
     elif listener.direction == "outbound":  # A gateway's route may gain or lose services.
         names = chain.server_names or ("",)
         purposes += tuple(f"{share.cluster} {tls is None} {name}" for share in proxy.clusters for name in names)
-    return Admission(purposes, False, proxy.authorization, tuple(guards), roots, fallbacks=fallbacks)
+    return Admission(
+        purposes,
+        False,
+        proxy.authorization,
+        tuple(guards),
+        roots,
+        fallbacks=fallbacks,
+        relayed_names=chain.relayed_names,
+    )
 
 
 def _table_of(proxy: HttpProxy, tables: Mapping[str, RouteTable]) -> RouteTable:
@@ -226,6 +248,8 @@ def admits_all(earlier: Admission, later: Admission) -> bool:
     if earlier == later:
         return True
     if not set(later.guards) <= set(earlier.guards) or _needs_other_tokens(earlier, later):
+        return False
+    if earlier.is_http and not set(earlier.relayed_names) <= set(later.relayed_names):
         return False
     if later.client_roots and not (earlier.client_roots and set(earlier.client_roots) <= set(later.client_roots)):
         return False

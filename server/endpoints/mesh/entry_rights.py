@@ -179,17 +179,9 @@ def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> Non
     if authz.allowed("mesh", "write"):
         return
     source = ServiceRef(written.name, written.namespace)
-    after = _lookup_after(store, written)
-
-    def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        entry = after(kind, name, namespace)
-        if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:  # It may name this datacenter.
-            return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
-        return entry
-
     # A splitter must not hide a redirect, which applies once the splitter is deleted.
     find_target = find_resolved_target if isinstance(written, ServiceResolverConfigEntry) else find_peer_target
-    target = find_target(source, find if store.namespaces.enabled else WithoutNamespaces(find), "").service
+    target = find_target(source, _lookup_anywhere(store, written), "").service
     if authz.within(target.namespace).allowed("service", "write", target.name):
         return
     exports, _ = effective_exports(store, None)
@@ -209,20 +201,23 @@ def _require_relay_targets(store: Store, authz: Authorizer, written: Any) -> Non
 
     for source in list_aliases(store, ServiceRef(written.name, written.namespace)):
         if peers := consuming_peers(exports, source):
-            before = list_targets(source, store.config_entries.lookup())
-            for target in list_targets(source, _lookup_after(store, written)) - before:
+            before = list_targets(source, _lookup_anywhere(store))
+            for target in list_targets(source, _lookup_anywhere(store, written)) - before:
                 may_write = authz.within(target.namespace).allowed("service", "write", target.name)
                 if not may_write and peers - consuming_peers(exports, target):
                     raise _would_export(source, target)
 
 
-def _lookup_after(store: Store, written: Any) -> Lookup:
-    """Return the entries as they would be with one more."""
+def _lookup_anywhere(store: Store, written: Any = None) -> Lookup:
+    """Return the entries as they would be with one more. Redirects name no datacenter, as entries apply in all."""
     stored_entries = store.config_entries.lookup()
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        is_written = EntryKey(kind, name, namespace) == entry_key(written)
-        return written if is_written else stored_entries(kind, name, namespace)
+        is_written = written is not None and EntryKey(kind, name, namespace) == entry_key(written)
+        entry = written if is_written else stored_entries(kind, name, namespace)
+        if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:
+            return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
+        return entry
 
     return find if store.namespaces.enabled else WithoutNamespaces(find)
 

@@ -8,7 +8,7 @@ import msgspec
 from mesh.chains import compile_chain
 from mesh.exports import EXPORTS, Exports, consuming_peers, exported_to, resolve_exports, without_namespaces
 from mesh.lookup import Lookup
-from mesh.peer_targets import calling_peers, find_peer_target, find_relay_targets, has_routing, is_relayed
+from mesh.peer_targets import calling_peers, find_peer_target, find_relay_targets, is_relayed, may_be_relayed
 from mesh.sameness import expand_exports
 from model.errors import RpcError
 from model.feature_gates import FULL_EXPORTS
@@ -128,7 +128,8 @@ def find_callers(store: Store, service: ServiceRef, datacenter: str, watch: Watc
             continue
         connecting = direct
         if (chain := find_relayed_chain(name, lookup, datacenter)) is not None:
-            if any(target.service_ref == service for target in find_relay_targets(chain, exports)):
+            # On the way back to direct calls, gateways relay to the exported service itself.
+            if name == service or any(target.service_ref == service for target in find_relay_targets(chain, exports)):
                 relayed |= peers
             has_further_ports, changed = _has_further_ports(store, service, watch)
             index = max(index, changed)
@@ -161,10 +162,10 @@ def list_aliases(store: Store, service: ServiceRef) -> set[ServiceRef]:
 def find_relayed_chain(service: ServiceRef, lookup: Lookup, datacenter: str) -> CompiledDiscoveryChain | None:
     """Return the chain of a service if mesh gateways relay it while it is exported."""
     try:
-        chain = compile_chain(service, lookup, datacenter) if has_routing(service, lookup) else None
+        chain = compile_chain(service, lookup, datacenter) if may_be_relayed(service, lookup) else None
     except RpcError:
         return None
-    return chain if chain is not None and is_relayed(chain) else None
+    return chain if chain is not None and is_relayed(chain, find_peer_target(service, lookup, datacenter)) else None
 
 
 def _matches_wildcard(store: Store, service: ServiceRef) -> bool:

@@ -179,7 +179,8 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     elif not authz.allowed_some("service", "write"):
         authz.require("peering", "read")
     bundles, index = store.peerings.all_bundles(watch)
-    bundles, index = _select_trusted(bundles, is_enabled(store, FULL_EXPORTS, watch)), max(index, gates_index(store))
+    is_full = is_enabled(store, FULL_EXPORTS, watch)
+    bundles, index = _select_trusted(bundles, is_full), max(index, gates_index(store))
     if not args.name:
         return IndexedTrustBundles(bundles=bundles, index=index)
     service = ServiceRef(args.name, namespace)
@@ -190,12 +191,15 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
     deleted = {row.name for row in peerings if row.state == DELETING}  # A bundle stays until the imports are gone.
     bundles = [item for item in bundles if item.peer_name not in deleted]
     consumers = consuming_peers(callers.exports, service)
+    lines = callers.exports.services if is_full and callers.exports is not None else None
+    importers = {consumer.peer for line in lines or () for consumer in line.consumers or ()}
     return IndexedTrustBundles(
         bundles=[item for item in bundles if item.peer_name in callers.direct | callers.at_further_ports],
         further_ports_only=sorted(callers.at_further_ports) or None,
         consumers=[item for item in bundles if item.peer_name in consumers] or None,
         exports_digest=_digest_exports(callers.exports, bundles),
         relayed=[item for item in bundles if item.peer_name in callers.relayed] or None,
+        relayable={item.peer_name: item.trust_domain for item in bundles if item.peer_name in importers} or None,
         index=max(index, changed, callers.last_index),
     )
 

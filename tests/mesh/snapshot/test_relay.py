@@ -3,19 +3,22 @@
 import pytest
 
 from mesh.envoy.policies.access import access_rules
+from mesh.envoy.resource import LISTENER
+from mesh.envoy.retention.transitions import change_listener, list_chains
 from mesh.envoy.translate import translate_snapshot
 from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.revocation import may_revoke
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, PathHistory
+from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DRAIN, PathHistory
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.peering import DELETING, Peering, PeeringTrustBundle, PeeringWrite
+from model.structs.routing import ServiceRouterConfigEntry
 from server.leader.exports import exported_service
 from tests.mesh.snapshot.world import TAIL, TRUST, World, listener
 
@@ -105,7 +108,8 @@ async def observe_paths(world: World, sidecar, seconds: float = 0.0) -> tuple:
     world.now += seconds
     for proxy_id in ("gw", sidecar.id):
         world.peer_paths.setdefault(proxy_id, PathHistory())
-    return bool((await compose_gateway(world)).routes), *map(bool, await list_callers(world, sidecar))
+    chains = listener(await compose_gateway(world), "default").chains
+    return any(isinstance(chain.proxy, HttpProxy) for chain in chains), *map(bool, await list_callers(world, sidecar))
 
 
 DIRECT, RELAYED = (False, True, False), (True, False, True)
@@ -119,7 +123,8 @@ async def test_a_sidecar_accepts_a_path_before_the_gateway_takes_it_and_after_it
     passing, relaying = (False, True, True), (True, True, True)
     assert [await observe_paths(world, web, step) for step in steps] == [passing, passing, relaying, RELAYED]
     await switch_gate(world, False)
-    assert [await observe_paths(world, web, step) for step in steps] == [relaying, relaying, passing, DIRECT]
+    assert [await observe_paths(world, web, step) for step in steps] == [relaying, relaying, passing, passing]
+    assert await observe_paths(world, web, RELAY_DRAIN) == DIRECT
 
 
 async def test_a_new_export_of_a_routed_service_is_never_direct(world) -> None:
@@ -169,13 +174,117 @@ async def test_an_earlier_path_keeps_no_root_that_the_peer_has_withdrawn(world, 
 
 async def test_a_service_accepts_a_peer_for_a_while_after_the_routes_have_left_it(world) -> None:
     admin = await world.sidecar("admin", "10.0.0.2")
-    await world.write(Kind="service-splitter", Name="web", Splits=[{"Service": "admin", "Weight": 100}])
-    assert await observe_paths(world, admin) == DIRECT
+    await route_to(world, Service="admin")
+    assert await observe_paths(world, admin) == RELAYED
     await route_to(world, Service="other")
-    assert await observe_paths(world, admin) == (True, True, True)  # The gateway cannot keep the other server name.
-    await world.write(Kind="service-splitter", Name="web", Splits=[{"Service": "other", "Weight": 100}])
-    assert await observe_paths(world, admin, 1) == (True, True, True)
+    assert await observe_paths(world, admin) == RELAYED
     assert await observe_paths(world, admin, OVERLAP) == (True, False, False)
+
+
+async def test_requests_that_are_redirected_to_another_service_are_relayed(world) -> None:
+    web, admin = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
+    await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "admin"})
+    assert [await observe_paths(world, sidecar) for sidecar in (web, admin)] == [RELAYED, RELAYED]
+    assert (offer(world).sni, offer(world).spiffe_id) == ([SNI], [GATEWAY])
+
+
+async def test_an_earlier_server_name_keeps_its_target_while_callers_learn_the_new_one(world) -> None:
+    await world.write(Kind="proxy-defaults", Name="global")
+    world.peer_paths["gw"] = PathHistory()
+    for number, name in enumerate(("web", "second", "third"), 1):
+        await world.sidecar(name, f"10.0.0.{number}")
+
+    async def list_targets(seconds=0.0):
+        world.now += seconds
+        endpoints = dict((await compose_gateway(world)).endpoints)
+        return {name.split(".")[0]: found[0].address[-1] for name, found in endpoints.items() if ".external." in name}
+
+    assert await list_targets() == {"web": "1"}
+    await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "second"})
+    assert await list_targets() == {"web": "1", "second": "2"}
+    assert await list_targets(OVERLAP) == {"web": "2", "second": "2"}
+    await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "third"})
+    assert await list_targets() == {"web": "3", "second": "2", "third": "3"}
+    await world.write(Kind="service-resolver", Name="web")
+    assert await list_targets() == {"web": "1", "second": "2", "third": "3"}
+    await export(world, "other")
+    assert await list_targets() == {}
+
+
+class ChainWatcher:
+    """Tells whether the connections from the time of its first call are still open."""
+
+    def __init__(self, world: World, proxy) -> None:
+        self._world, self._proxy, self._state, self._epoch, self._first = world, proxy, None, 0, set()
+        world.peer_paths[proxy.id] = PathHistory()
+
+    async def stays_open(self, seconds: float = 0.0) -> bool:
+        for step in (0.0, seconds):
+            self._world.now += step
+            (resource,) = translate_snapshot(await self._world.compose(self._proxy))[LISTENER].values()
+            transition = change_listener(self._state, self._epoch, resource.layout, resource.encoded)
+            self._state, self._epoch = transition.state, transition.epoch
+            chains = {(name, dict(self._state.epochs).get(name)) for name, _ in list_chains(self._state)}
+            self._first = self._first or chains
+        return self._first <= chains
+
+
+async def allow(world: World, service: str, action: str = "allow") -> None:
+    await world.write(
+        Kind="service-intentions", Name=service, Sources=[{"Name": "a", "Peer": "east", "Action": action}]
+    )
+
+
+@pytest.mark.parametrize("ending", ["export", "one of two peers", "gate", "time"])
+async def test_a_gateway_keeps_relayed_streams_after_the_router_but_not_after_their_export(world, ending) -> None:
+    ports = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "metrics", "Port": 9090}]
+    await world.sidecar("web", LocalServicePorts=ports)
+    bundle = PeeringTrustBundle(trust_domain="other.consul", peer_name="west", root_pems=["other root"])
+    await world.server.raft.propose(encode_command(CommandType.PEERING, PeeringWrite(Peering(id="2", name="west"))))
+    await world.server.raft.propose(encode_command(CommandType.PEERING_TRUST_BUNDLE, bundle))
+    lines = [{"Name": "web", "Consumers": [{"Peer": "east"}, {"Peer": "west"}]}]
+    await world.write(Kind="exported-services", Name="default", Services=lines)
+    await route_to(world, NumRetries=1)
+    gateway = ChainWatcher(world, await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443))
+    assert await gateway.stays_open()
+    await world.server.call("ConfigEntry.Delete", op="delete", entry=ServiceRouterConfigEntry(name="web"))
+    assert await gateway.stays_open(GATEWAY_DELAY)
+    assert await gateway.stays_open(RELAY_DRAIN - 1)
+    if ending == "gate":
+        await switch_gate(world, False)
+    elif ending != "time":
+        await export(world, "other" if ending == "export" else "web")
+    assert not await gateway.stays_open(1 if ending == "time" else 0)
+
+
+@pytest.mark.parametrize("default_allow", [False, True])
+async def test_a_sidecar_keeps_relayed_streams_after_their_route_but_not_after_a_denial(world, default_allow) -> None:
+    world.default_allow = default_allow
+    await allow(world, "admin")
+    await route_to(world, Service="admin")
+    admin = ChainWatcher(world, await world.sidecar("admin", "10.0.0.2"))
+    assert await admin.stays_open()
+    await route_to(world, Service="other")
+    assert await admin.stays_open(OVERLAP)
+    await allow(world, "admin", "deny")
+    assert not await admin.stays_open()
+
+
+async def test_the_last_export_ends_nothing_at_a_service_that_the_peer_cannot_call(world) -> None:
+    admin = ChainWatcher(world, await world.sidecar("admin", "10.0.0.2"))
+    assert await admin.stays_open()
+    await world.write(Kind="exported-services", Name="default", Services=[])
+    assert await admin.stays_open()
+
+
+async def test_direct_connections_outlive_a_redirect_but_not_their_export(world) -> None:
+    await export(world, "web", "other")
+    web = ChainWatcher(world, await world.sidecar("web"))
+    assert await web.stays_open()
+    await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "admin"})
+    assert await web.stays_open(OVERLAP)
+    await export(world, "other")
+    assert not await web.stays_open()
 
 
 async def test_a_peer_learns_the_named_ports_behind_a_terminating_gateway(world) -> None:

@@ -201,11 +201,30 @@ async def test_full_exports_trust_a_peer_of_the_own_domain_without_a_new_stream(
         assert not running.done()
 
 
-async def test_callers_learn_of_a_first_router_only_after_the_gateways(monkeypatch) -> None:
-    monkeypatch.setattr(peer_stream, "CALLER_DELAY", 3600)
+@pytest.mark.parametrize("delay", ["CALLER_DELAY", "GATEWAY_DELAY"])
+async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gateways(delay, monkeypatch) -> None:
+    async def lead_to(name):
+        if delay == "CALLER_DELAY":
+            await put(
+                server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathExact": f"/{name}"}}}]
+            )
+        else:
+            sidecar = {
+                "Service": "proxy",
+                "Kind": "connect-proxy",
+                "Port": 1,
+                "Proxy": {"DestinationServiceName": name},
+            }
+            await server.call_wire("Catalog.Register", {"Node": name, "Address": "10.0.0.1", "Service": sidecar})
+            await put(server, Kind="service-resolver", Name="web", Redirect={"Service": name})
+
+    monkeypatch.setattr(peer_stream, delay, 3600)
     server = await create_server(row := Peering(id="1", name="west"))
     await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
-    await put(server, Kind="service-defaults", Name="web", Protocol="http")
+    await put(server, Kind="service-defaults", Name="web", Protocol="http" if delay == "CALLER_DELAY" else "tcp")
+    await put(
+        server, Kind="exported-services", Name="default", Services=[{"Name": "web", "Consumers": [{"Peer": "west"}]}]
+    )
     gateway = {"ID": "edge", "Service": "edge", "Kind": "mesh-gateway", "Port": 8443}
     await server.call_wire("Catalog.Register", {"Node": "n", "Address": "10.0.0.9", "Service": gateway})
     running, new = (PeerStream(server, row, mock.Mock()) for _ in range(2))
@@ -213,13 +232,13 @@ async def test_callers_learn_of_a_first_router_only_after_the_gateways(monkeypat
     async with Tasks() as tasks:
         tasks.start(running._export_service("web", ServiceRef("web")))
         await until_async(lambda: running._send_resource.call_count == 2)
-        await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/a"}}}])
+        await lead_to("a")
         tasks.start(new._export_service("web", ServiceRef("web")))
         await until_async(lambda: new._send_resource.call_count == 2)
         await asyncio.sleep(4 * peer_stream.DEBOUNCE)
         assert running._send_resource.call_count == 2
         assert running._send_resource.call_args != new._send_resource.call_args
 
-        monkeypatch.setattr(peer_stream, "CALLER_DELAY", 0.01)
-        await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathPrefix": "/b"}}}])
+        monkeypatch.setattr(peer_stream, delay, 0.01)
+        await lead_to("b")
         await until_async(lambda: running._send_resource.call_args == new._send_resource.call_args)

@@ -6,7 +6,7 @@ import socket
 import ssl
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 import pytest
@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.system.drop_in.lab import MANAGEMENT_TOKEN, Lab, LabAgent, acl_settings, establish_peering
 
 PEERS = {"from-lictor": LICTOR} | ({"from-consul": os.environ["CONSUL"]} if os.environ.get("CONSUL") else {})
-EXPORTED = ("api", "mixed", "late")
+EXPORTED = ("api", "mixed", "late", "db")
 CLIENT_CERTIFICATE = "x-forwarded-client-cert"
 
 
@@ -52,7 +52,7 @@ def export(server, *names):
 
 @pytest.fixture(scope="module", params=PEERS)
 def exporter(request, tmp_path_factory):
-    """Calls are denied by default. Only `api`, `mixed` and `late` are exported."""
+    """Calls are denied by default. Only the `EXPORTED` are exported."""
     with Lab(PEERS[request.param], tmp_path_factory.mktemp("exporter")) as lab:
         server = lab.start_server(datacenter="far", acl=acl_settings())
         server.json = server.call
@@ -61,8 +61,10 @@ def exporter(request, tmp_path_factory):
         server.write_entry("service-router", "api", Routes=routes)
         splits = [{"Service": name, "Weight": 50} for name in ("mixed", "admin")]
         server.write_entry("service-splitter", "mixed", Splits=splits)
+        for name in ("db", "replica"):
+            server.write_entry("service-defaults", name, Protocol="tcp")
         export(server, *EXPORTED)
-        for name in ("legacy", *EXPORTED):
+        for name in ("legacy", "replica", "next", *EXPORTED):
             server.write_entry("service-intentions", name, Sources=[allow("web")])
         some_paths = [
             {"Action": "deny", "HTTP": {"PathPrefix": "/admin/secret"}},
@@ -71,7 +73,7 @@ def exporter(request, tmp_path_factory):
         sources = [allow("web", Permissions=some_paths), allow("root"), {"Name": "*", "Action": "deny"}]
         server.write_entry("service-intentions", "admin", Sources=[*sources, {"Name": "local", "Action": "allow"}])
         with Mesh(server, server.folder / "mesh") as mesh:
-            services = {name: mesh.service(name) for name in ("admin", *EXPORTED)}
+            services = {name: mesh.service(name) for name in ("admin", "replica", "next", *EXPORTED)}
             legacy = services["legacy"] = Service("legacy")
             mesh.callback(legacy.shutdown)
             server.put("agent/service/register", {"Name": "legacy", "Port": legacy.server_port})
@@ -114,22 +116,49 @@ def call(port, path="/", **headers):
         return 0, ""
 
 
-def call_as(server, name, folder, port, server_name, path="/", headers=None, protocols=()):
-    """Return the status of a request with the certificate of a service, as its own proxy could send it; 0 for none."""
+def connect_as(server, name, folder, port, server_name, protocols=()):
+    """Return a connection with the certificate of a service, as its own proxy could open it."""
     leaf, pair = server.get(f"agent/connect/ca/leaf/{name}"), folder / f"{name}.pem"
     pair.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.load_cert_chain(pair)
     context.set_alpn_protocols(protocols)
-    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
-        try:
-            plain = socket.create_connection(("127.0.0.1", port), timeout=30)
-            connection.sock = context.wrap_socket(plain, server_hostname=server_name)
+    connection = http.client.HTTPConnection("127.0.0.1", port)
+    plain = socket.create_connection(("127.0.0.1", port), timeout=30)
+    connection.sock = context.wrap_socket(plain, server_hostname=server_name)
+    return connection
+
+
+def call_as(server, name, folder, port, server_name, path="/", headers=None, protocols=()):
+    """Return the status of a request over such a connection; 0 for none."""
+    try:
+        with closing(connect_as(server, name, folder, port, server_name, protocols)) as connection:
             connection.request("GET", path, headers=headers or {})
             return connection.getresponse().status
-        except OSError:
-            return 0
+    except OSError:
+        return 0
+
+
+@contextmanager
+def held_response(port, service):
+    """Yield a response whose body is still to come."""
+    until(lambda: answers(port, 5) == {service.name: 5})
+    service.release.clear()
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+        connection.request("GET", "/held")
+        try:
+            yield connection.getresponse()
+        finally:
+            service.release.set()
+
+
+def count_results(port, seconds):
+    """Call a port for a while, each time with a new connection."""
+    results, end = Counter(), time.monotonic() + seconds
+    while time.monotonic() < end:
+        results[call(port)] += 1
+    return results
 
 
 def trust_domain(server):
@@ -224,6 +253,67 @@ def test_no_call_fails_while_a_service_gets_its_first_router_and_loses_it(export
     end = time.monotonic() + OVERLAP + 2
     call_until(lambda: time.monotonic() > end and not is_relayed())
     assert results.keys() == {(200, "late")}
+
+
+LEADING_TO_NEXT = {
+    "service-router": {"Routes": [route("/", "next")]},
+    "service-resolver": {"Redirect": {"Service": "next"}},
+}
+
+
+@pytest.mark.parametrize("kind", LEADING_TO_NEXT)
+def test_streams_and_idle_connections_outlive_the_entry_that_has_routed_them(exporter, importer, ports, tmp_path, kind):
+    far, port, target = exporter.server, ports["late"], exporter.services["next"]
+    far.write_entry(kind, "late", **LEADING_TO_NEXT[kind])
+    server_name = f"late.default.default.dc1.external.{trust_domain(far)}"
+    with (
+        held_response(port, target) as response,
+        closing(connect_as(importer, "web", tmp_path, exporter.gateway_port, server_name)) as idle,
+    ):
+        far.call("DELETE", f"config/{kind}/late")
+        assert count_results(port, OVERLAP + 3).keys() <= {(200, "next"), (200, "late")}
+        target.release.set()
+        assert response.read() == b"next"
+        idle.request("GET", "/")
+        assert idle.getresponse().read() == b"late"
+
+
+@pytest.mark.usefixtures("from_lictor")
+@pytest.mark.parametrize("ending", ["export", "intention"])
+def test_a_stream_that_has_outlived_its_route_ends_with_its_right(exporter, ports, ending):
+    far = exporter.server
+    far.write_entry("service-router", "late", **LEADING_TO_NEXT["service-router"])
+    with held_response(ports["late"], exporter.services["next"]) as response:
+        far.call("DELETE", "config/service-router/late")
+        count_results(ports["late"], OVERLAP + 1)
+        if ending == "export":
+            export(far, *(name for name in EXPORTED if name != "late"))
+        else:
+            far.call("DELETE", "config/service-intentions/next")
+        try:
+            with pytest.raises(http.client.IncompleteRead):
+                response.read()
+        finally:
+            export(far, *EXPORTED)
+            far.write_entry("service-intentions", "next", Sources=[allow("web")])
+    until(lambda: call(ports["late"]) == (200, "late"))
+
+
+@pytest.mark.usefixtures("from_lictor")
+@pytest.mark.parametrize(("name", "other"), [("late", "next"), ("db", "replica")])
+def test_no_call_fails_while_a_redirect_comes_and_goes(exporter, ports, name, other):
+    far, port = exporter.server, ports[name]
+    with held_response(port, exporter.services[name]) as response:
+        far.write_entry("service-resolver", name, Redirect={"Service": other})
+        try:
+            results = count_results(port, OVERLAP + 3)
+            exporter.services[name].release.set()
+            assert response.read() == name.encode() and call(port) == (200, other)
+        finally:
+            far.call("DELETE", f"config/service-resolver/{name}")
+    results += count_results(port, 3)
+    assert results.keys() == {(200, name), (200, other)}
+    until(lambda: call(port) == (200, name))
 
 
 @pytest.mark.usefixtures("ports")

@@ -60,3 +60,21 @@ async def test_leading_peers_to_another_service_needs_permission_for_it(entry: d
     )
     assert 'would export "db"' in await refusal(write((await server.token("web")).secret_id, Name="web", **entry))
     await write((await server.token("web", "db")).secret_id, Name="web", **entry)
+
+
+@pytest.mark.parametrize("datacenter", ["", "dc1"])
+async def test_a_failover_behind_a_redirect_needs_the_same_permission(datacenter: str) -> None:
+    server = await acl_server()
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True, token=ROOT)
+    await server.policy("next", 'service "next" { policy = "write" } service "db" { policy = "read" }')
+
+    async def write(token: str, **fields: object) -> None:
+        await server.call("ConfigEntry.Apply", op="upsert", entry=parse_entry(fields), token=token)
+
+    await write(ROOT, Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    await write(
+        ROOT, Kind="exported-services", Name="default", Services=[{"Name": "web", "Consumers": [{"Peer": "a"}]}]
+    )
+    await write(ROOT, Kind="service-resolver", Name="web", Redirect={"Service": "next", "Datacenter": datacenter})
+    failover = {"Kind": "service-resolver", "Name": "next", "Failover": {"*": {"Service": "db"}}}
+    assert 'would export "db"' in await refusal(write((await server.token("next")).secret_id, **failover))
