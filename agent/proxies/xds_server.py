@@ -38,7 +38,7 @@ from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
-from mesh.envoy.resource import LISTENER, ORDER, Resources
+from mesh.envoy.resource import ORDER, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
@@ -454,11 +454,7 @@ class DeltaXdsStream:
             discovery.response_nonce,
             discovery.error_detail.message if is_rejection else None,
         )
-        is_first = request.kind == LISTENER and not self._delta.wants_listeners
-        self._delta.receive(request)
-        if is_first:
-            self.history.restore(request.known)
-        if is_first or (request.kind == LISTENER and is_rejection):
+        if self.history.receive(request):
             self.refresh()
         if is_rejection or self.problems:
             problems = self._delta.problems

@@ -134,11 +134,15 @@ class DeltaStream:
         """Whether Envoy has asked for its listeners."""
         return self._subscriptions[LISTENER].is_known
 
+    def has_sent(self, listener: Resource) -> bool:
+        """Return whether this is the last version of a listener that Envoy was sent."""
+        return self._subscriptions[LISTENER].version(listener.name) == listener.version
+
     def has_accepted(self, listener: Resource) -> bool:
         """Return whether Envoy is known to have this version of a listener."""
         state = self._subscriptions[LISTENER]
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
-        return is_answered and state.version(listener.name) == listener.version
+        return is_answered and self.has_sent(listener)
 
     def may_hide_listener(self, name: str) -> bool:
         """Return whether Envoy may have a listener from an earlier stream, of which it has presented no version."""

@@ -10,13 +10,22 @@ from functools import partial
 import msgspec
 
 from mesh import naming
+from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
 from mesh.envoy.retention.admissions import ListenerLayout
 from mesh.envoy.retention.chains import handover_resource
 from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
 from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state
-from mesh.envoy.retention.transitions import Transition, change_listener, list_chains, move_listener, renew_chains
+from mesh.envoy.retention.table_marks import find_marked, mark_table
+from mesh.envoy.retention.transitions import (
+    Transition,
+    change_listener,
+    list_chains,
+    list_changed_tables,
+    move_listener,
+    renew_chains,
+)
 from mesh.traffic.observations import REPORT_INTERVAL
 
 LONG_DRAIN = 600.0
@@ -113,6 +122,18 @@ class _Listener:
         if len(kept) < len(state.retired):
             self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
 
+    @property
+    def lacks_substitute(self) -> bool:
+        """Whether Envoy's listener is from before a reconnect, and too large to be part of its version."""
+        return self.accepted is not None and not self.accepted.body
+
+    def list_unrecorded_tables(self) -> list[str]:
+        """Return the route tables that need a mark; see `mesh.envoy.retention.table_marks`."""
+        if self.accepted is None or not self.lacks_substitute:
+            return []
+        layout = self.state.layout
+        return [layout.name_for_envoy(table) for table in list_changed_tables(self.accepted.layout, layout)]
+
     def encode_substitute(self, name: str, epoch: int) -> Resource | None:
         """Return what Envoy may have while it rejects this state, if anything."""
         if self.accepted is None:
@@ -132,7 +153,10 @@ class _Listener:
 class ChainHistory:
     """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
 
-    __slots__ = ("_delta", "_epochs", "_has_counted", "_listeners", "_plain", "_reported_at", "_unread")
+    __slots__ = (
+        *("_delta", "_epochs", "_has_counted", "_listeners", "_marked_tables", "_plain", "_reported_at"),
+        *("_unanswered", "_unread"),
+    )
 
     def __init__(self, delta: DeltaStream) -> None:
         self._delta = delta
@@ -145,17 +169,40 @@ class ChainHistory:
         self._has_counted = False
         self._unread: Iterable[tuple[str, str, ListenerState | None]] = ()
         """Decodes the next of the versions that Envoy has presented."""
+        self._unanswered: dict[str, tuple[ListenerState, Resource]] = {}
+        """The listeners that were sent, and that may have changed again before Envoy's answer."""
+        self._marked_tables: dict[str, str] = {}
+        """The marked versions that Envoy has presented, until their listeners have been compared with the target."""
 
     def has_expired(self, now: float) -> bool:
         """Return whether `extend` would remove a chain because time has passed."""
         return any(item.has_expired(chain, now) for item in self._listeners.values() for chain in item.state.retired)
 
-    def restore(self, versions: Mapping[str, str]) -> None:
+    def receive(self, request: Request) -> bool:
+        """Pass a request of Envoy on to its stream; returns whether `extend` may now have another result."""
+        is_first = request.kind == LISTENER and not self._delta.wants_listeners
+        self._delta.receive(request)
+        if is_first:
+            self._restore(request.known)
+        elif request.kind == LISTENER:
+            self._record_answer()
+        elif request.kind == ROUTES and (marked := find_marked(request.known)):
+            self._marked_tables, self._plain = marked, None
+            return True
+        return is_first or (request.kind == LISTENER and request.problem is not None)
+
+    def _restore(self, versions: Mapping[str, str]) -> None:
         """Begin with the listeners that Envoy has when it first asks for them."""
         self._listeners.clear()
         self._plain = None
         room = Room()
         self._unread = ((name, version, room.decode(version)) for name, version in versions.items())
+
+    def _record_answer(self) -> None:
+        for name, (state, resource) in self._unanswered.items():
+            if name in self._listeners and self._delta.has_accepted(resource):
+                self._listeners[name].accepted = state
+        self._unanswered.clear()
 
     def _read_versions(self, now: float, must_pause: Callable[[], bool]) -> bool:
         """Continue to restore the listeners; returns whether that is complete."""
@@ -193,15 +240,7 @@ class ChainHistory:
         """
         if self._unread and not self._read_versions(now, must_pause):
             return None
-        for listener in self._listeners.values():
-            if listener.return_to_substitute(now):
-                self._plain = None
-            elif (
-                listener.accepted is not listener.state
-                and listener.resource
-                and self._delta.has_accepted(listener.resource)
-            ):
-                listener.accepted = listener.state
+        self._record_progress(now)
         if self._plain is not None and self._plain[0] == target[LISTENER]:
             self._plain = target[LISTENER], self._plain[1]  # The same objects compare at once.
             return {**target, LISTENER: self._plain[1]}
@@ -210,6 +249,8 @@ class ChainHistory:
             if item.decides_access and item.layout is None:  # Any change of a custom one may take a right away.
                 self._delta.announce_revocation(LISTENER, name)
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
+        if self._marked_tables:
+            self._forget_unrecorded(target, is_undecided)
         added = [name for name in layouts if name not in self._listeners or self._listeners[name].state.successor]
         moved = [
             name
@@ -234,9 +275,36 @@ class ChainHistory:
         tables = target[ROUTES]
         for owner, chains in retired.items():
             tables = with_resources(tables, disable_removed_guards(target, chains, owner))
-        if self._listeners.keys() == layouts.keys() and not any(retired.values()):
+        unrecorded = [name for item in self._listeners.values() for name in item.list_unrecorded_tables()]
+        if unrecorded:
+            tables = with_resources(tables, {name: mark_table(tables[name]) for name in unrecorded if name in tables})
+        elif self._listeners.keys() == layouts.keys() and not any(retired.values()):
             self._plain = target[LISTENER], listeners
         return {**target, LISTENER: listeners, FILTER: filters, ROUTES: tables}
+
+    def _record_progress(self, now: float) -> None:
+        """Note what has become of the last result of `extend`."""
+        for name, listener in self._listeners.items():
+            resource = listener.resource
+            if listener.return_to_substitute(now):
+                self._plain = None
+            elif listener.accepted is listener.state or resource is None:
+                continue
+            elif self._delta.has_accepted(resource):
+                listener.accepted = listener.state
+            elif self._delta.has_sent(resource):
+                self._unanswered[name] = listener.state, resource
+
+    def _forget_unrecorded(self, target: Resources, is_undecided: Callable[[str], bool]) -> None:
+        """End the connections of listeners whose marked tables have changed: what those have admitted is unknown."""
+        marked = self._marked_tables
+        decided = {name: marked.pop(name) for name in list(marked) if not is_undecided(name)}
+        tables = target[ROUTES]
+        changed = {name for name, version in decided.items() if name not in tables or tables[name].version != version}
+        for name, listener in list(self._listeners.items()):
+            if not changed.isdisjoint((listener.accepted or listener.state).layout.route_tables):
+                del self._listeners[name]
+                self._epochs[name] += 1
 
     def _gets_table(self, target: Resources, name: str) -> bool:
         return name in target[ROUTES] or self._delta.has_route_table(name)
@@ -253,7 +321,7 @@ class ChainHistory:
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
         # After a reconnect, only the version of Envoy's listener tells what its routes have admitted.
-        if may_revoke or transition.changes_tables:
+        if may_revoke or (transition.changes_tables and not self._listeners[name].lacks_substitute):
             substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch)
             self._delta.announce_revocation(LISTENER, name, substitute)
         if may_revoke:
@@ -261,9 +329,8 @@ class ChainHistory:
 
     def _announce_tables(self, layout: ListenerLayout) -> None:
         """Keep Envoy from going on with the earlier route tables of a listener, should it reject the new ones."""
-        for table in {admission.route_table for _, admission in layout.chains if admission.route_table}:
-            owned = naming.owned_name(layout.owner, table) if layout.owner else table
-            self._delta.announce_revocation(ROUTES, owned, partial(encode_empty_table, owned))
+        for table in layout.route_tables:
+            self._delta.announce_revocation(ROUTES, table, partial(encode_empty_table, table))
 
     def _handle_removal(
         self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float
@@ -291,4 +358,4 @@ class ChainHistory:
 
 def _list_handovers(state: ListenerState) -> Iterator[Resource]:
     for name in (naming.handover_filter(chain.name) for chain in state.retired if chain.admission.is_http):
-        yield handover_resource(naming.owned_name(state.layout.owner, name) if state.layout.owner else name)
+        yield handover_resource(state.layout.name_for_envoy(name))

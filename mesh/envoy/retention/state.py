@@ -66,11 +66,12 @@ def split_chains(body: bytes) -> list[tuple[str, memoryview]]:
 
     Raises ValueError.
     """
-    chains = list_fields(_unwrap(body), _FILTER_CHAINS)
+    chains = list_fields(unwrap(body), _FILTER_CHAINS)
     return [(str(_find_field(chain, _CHAIN_NAME), "utf-8"), chain) for chain in chains]
 
 
-def _unwrap(body: bytes) -> memoryview:
+def unwrap(body: bytes) -> memoryview:
+    """Return the encoding of the message in a resource."""
     return _find_field(_find_field(body, _RESOURCE), _VALUE)
 
 
@@ -149,7 +150,7 @@ def _digest(state: ListenerState) -> str:
 def _assemble(state: ListenerState) -> list[bytes | memoryview]:
     """Return the parts of the listener for Envoy, whose parser joins lists and merges messages."""
     chains: list[tuple[str, bytes | memoryview]] = [(chain.name, chain.encoded) for chain in state.retired]
-    parts: list[bytes | memoryview] = [_unwrap(state.body)]
+    parts: list[bytes | memoryview] = [unwrap(state.body)]
     if state.successor:
         message = parse_listener(state.body)
         del message.filter_chains[:]

@@ -44,8 +44,7 @@ def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, 
     before, current, epoch = dict(previous.layout.chains).keys(), dict(layout.chains).keys(), epoch + has_revoked
     retired = _retire(previous, allowed, current) if layout.settings == previous.layout.settings else []
     state = _with_epochs(ListenerState(layout, body, retired=tuple(retired)), allowed, previous, epoch)
-    earlier, later = _describe_tables(previous.layout), _describe_tables(layout)
-    changes_tables = any(earlier[table] != later[table] for table in earlier.keys() & later.keys())
+    changes_tables = bool(list_changed_tables(previous.layout, layout))
     return Transition(state, epoch, current - before, before - current, changes_tables)
 
 
@@ -107,6 +106,12 @@ def _describe_tables(layout: ListenerLayout) -> dict[str, _TableRules]:
             rules = _TableRules(item.authorization, item.routes, item.destinations, guards.union(item.guards))
             tables[item.route_table] = rules
     return tables
+
+
+def list_changed_tables(earlier: ListenerLayout, later: ListenerLayout) -> list[str]:
+    """Return the route tables of both layouts that admit other requests in each."""
+    before, after = _describe_tables(earlier), _describe_tables(later)
+    return [table for table in before.keys() & after.keys() if before[table] != after[table]]
 
 
 def _with_epochs(state: ListenerState, kept: Container[str], source: ListenerState, epoch: int) -> ListenerState:

@@ -44,11 +44,10 @@ class Envoy(World):
         versions = versions or {name: item.version for name, item in self.listeners.items()}
         self.delta = DeltaStream("a")
         self.history = ChainHistory(self.delta)
-        self.delta.receive(Request(LISTENER, known=versions))
-        self.delta.receive(Request(ROUTES, tuple(routes or ()), known=routes or {}))
-        self.history.restore(versions)
+        self.history.receive(Request(LISTENER, known=versions))
+        self.history.receive(Request(ROUTES, tuple(routes or ()), known=routes or {}))
 
-    async def update(self, **entry):
+    async def prepare(self, **entry):
         if entry:
             await self.write(**entry)
         resources = translate_snapshot(
@@ -59,13 +58,17 @@ class Envoy(World):
         while self.target is None:
             self.target = self.history.extend(resources, lambda _: False, self.now, must_pause=lambda: True)
         self.delta.set_target(self.target)
+
+    async def update(self, unanswered=(), **entry):
+        await self.prepare(**entry)
         self.responses = []
-        while responses := self.delta.responses():
+        while responses := (unanswered or self.delta.responses()):
+            unanswered = ()
             self.responses += responses
             for response in responses:
                 is_invalid = self.rejected_text and any(self.rejected_text in x.encoded for x in response.resources)
                 problem = "invalid" if is_invalid else self.problem
-                self.delta.receive(Request(response.kind, nonce=response.nonce, problem=problem))
+                self.history.receive(Request(response.kind, nonce=response.nonce, problem=problem))
                 if response.kind == LISTENER and problem is None:
                     self.listeners |= {item.name: item for item in response.resources}
                     self.listeners = {key: item for key, item in self.listeners.items() if key not in response.removed}
@@ -380,6 +383,44 @@ async def test_a_right_that_only_the_routes_have_granted_is_known_after_a_reconn
         await envoy.write(Kind="proxy-defaults", Name="global")
     await envoy.allow("shop")
     assert envoy.chains("public") and before.isdisjoint(envoy.chains())
+
+
+async def test_a_grant_closes_no_rejected_listener_that_has_changed_before_its_first_answer():
+    envoy = Envoy()
+    envoy.rejected_text = b"StdoutAccessLog"
+    await envoy.write(Kind="service-defaults", Name="web", Protocol="http")
+    envoy.proxy = await envoy.sidecar("web")
+    await envoy.prepare()
+    while (responses := envoy.delta.responses())[0].kind != LISTENER:
+        for response in responses:
+            envoy.history.receive(Request(response.kind, nonce=response.nonce))
+    await envoy.update(responses, **LOGS)
+    before = envoy.chains()
+    await envoy.allow("shop")
+    assert before and envoy.delta.problems and envoy.chains() == before
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("is_corrected", [False, True])
+async def test_a_large_rejected_listener_outlives_a_grant_but_not_its_withdrawal(is_corrected, is_shared, monkeypatch):
+    monkeypatch.setattr(state, "MAX_BODY", 0)
+    envoy = await start("http", is_shared=is_shared, rejected_text=b"StdoutAccessLog")
+    before = envoy.chains("public")
+    await envoy.write(**LOGS)
+
+    def reconnect():
+        envoy.reconnect(routes={name: table.version for name, table in envoy.target[ROUTES].items()})
+
+    for _ in range(2):
+        reconnect()
+        await envoy.allow("shop", "batch")
+        assert envoy.delta.problems and envoy.chains("public") == before
+        assert any(b"batch" in table.encoded for table in envoy.target[ROUTES].values())
+    reconnect()
+    if is_corrected:
+        await envoy.write(Kind="proxy-defaults", Name="global")
+    await envoy.allow("shop")
+    assert before.isdisjoint(envoy.chains()) and bool(envoy.chains("public")) == is_corrected
 
 
 async def test_a_grant_closes_no_gateway_that_rejects_another_services_protocol():

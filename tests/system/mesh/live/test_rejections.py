@@ -12,6 +12,7 @@ from contextlib import closing
 
 import pytest
 
+from mesh.envoy.retention.state import MAX_BODY
 from tests.support.mesh import Mesh, ask
 from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
@@ -242,6 +243,36 @@ def test_a_listener_that_came_with_a_rejected_one_is_known_after_a_restart(agent
         envoy.send_signal(signal.SIGCONT)
     until(lambda: shop.keeps("till", False))
     until(lambda: shop.keeps("audit", protocol == "http"))
+
+
+def test_a_large_rejected_listener_outlives_a_restart_and_a_grant_but_not_an_unseen_denial(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "http")
+    agent.json("PUT", "/v1/agent/check/pass/stock-proxy-up")
+    script = "function envoy_on_response(r) r:headers():add('x-large', 'yes') end --" + "x" * MAX_BODY
+    arguments = {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": script}
+    extension = {"Name": "builtin/lua", "Arguments": arguments}
+    shop.write("service-defaults", "stock", Protocol="http", EnvoyExtensions=[extension])
+    shop.allow("audit")
+    until(lambda: "x-large" in ask(mesh.admin["stock"], "/config_dump")[1] and shop.keeps("till", False))
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    for _ in range(2):
+        agent.stop()
+        agent.start()
+        until(lambda: "calls.log" in shop.status())
+        shop.allow("till", "audit")
+        until(lambda: shop.passes("till"))
+        assert all(shop.keeps(caller, True) for caller in ("till", "audit"))
+
+    envoy = mesh.envoys["stock"]
+    envoy.send_signal(signal.SIGSTOP)
+    try:
+        agent.stop()
+        agent.start()
+        agent.ready()
+        shop.allow("audit")
+    finally:
+        envoy.send_signal(signal.SIGCONT)
+    until(lambda: shop.keeps("audit", False))  # No other way ends the streams of `till`.
 
 
 def test_check_names_the_rejection_of_a_gateway(agent, mesh, tmp_path):
