@@ -74,17 +74,15 @@ def _list_calling_peers(
 ) -> tuple[list[TrustBundle], list[TrustBundle]]:
     """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
     digest = access.exports_digest
-    for bundle in access.direct:
-        if not bundle.further_ports_only:
-            draft.current_paths.add(PeerPath(service, False, OVERLAP, bundle, digest))
+    draft.current_paths.update(PeerPath(service, False, OVERLAP, bundle, digest) for bundle in access.direct)
     for bundle in access.relayed:
         keep_for = RELAY_DRAIN + OVERLAP if bundle in access.consumers else OVERLAP
         draft.current_paths.add(PeerPath(service, True, keep_for, bundle, digest))
     direct, relayed = {item.peer: item for item in access.direct}, {item.peer: item for item in access.relayed}
     earlier = [(path.peer, path) for path in draft.list_earlier_paths(service) if path.peer is not None]
-    for bundle, path in sorted(earlier, key=lambda item: item[0].peer):
+    for bundle, path in sorted(earlier, key=lambda item: (item[0].peer, item[0].further_ports_only)):
         name, bundles = bundle.peer, relayed if path.is_relayed else direct
-        is_current = name in bundles and not bundles[name].further_ports_only
+        is_current = name in bundles and (bundle.further_ports_only or not bundles[name].further_ports_only)
         is_exported = bundle in access.consumers or (bool(digest) and path.exports_digest == digest)
         if is_exported and not is_current:
             draft.kept_paths.add(path)

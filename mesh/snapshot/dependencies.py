@@ -400,6 +400,8 @@ class Instances(Part, frozen=True):
     """Whether terminating gateways lead to the service, even unhealthy ones."""
     protocol: str = ""
     server_name: str = ""
+    server_names: tuple[str, ...] = ()
+    """Those of all ports."""
     identities: tuple[str, ...] = ()
     callers: tuple[tuple[str, tuple[str, ...] | None], ...] = ()
     peer_has_namespaces: bool = False
@@ -484,7 +486,8 @@ class Endpoints(Dependency[Instances], frozen=True):
             ),
             has_gateways=any(map(_is_linked_gateway, services)),
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
-            server_name=(meta.sni or [""])[0],
+            server_name=_choose_server_name(meta, self.port),
+            server_names=tuple((meta.sni or ())[:2]),
             identities=tuple(meta.spiffe_id or ()),
             callers=allowed_callers_by_namespace(meta) if metas else (),
             peer_has_namespaces=meta.has_namespaces,
@@ -503,6 +506,13 @@ class Endpoints(Dependency[Instances], frozen=True):
 def _is_linked_gateway(service: NodeService) -> bool:
     """Return whether an instance of a service is a terminating gateway that lists it; a native one needs no entry."""
     return service.kind == ServiceKind.TERMINATING_GATEWAY and not service.connect.native
+
+
+def _choose_server_name(meta: PeeringServiceMeta, port: str) -> str:
+    """A second name is for the ports other than the default one, which a peer's gateways do not relay."""
+    names = meta.sni or [""]
+    is_further = any(item.name.lower() == port and not item.default for item in meta.ports or ())
+    return names[1] if is_further and len(names) > 1 else names[0]
 
 
 def _port_protocol(meta: PeeringServiceMeta, port: str) -> str:

@@ -3,20 +3,10 @@
 from typing import Any
 
 from mesh.load_balancers import HASHING
-from mesh.snapshot.dependencies import (
-    Endpoints,
-    Entries,
-)
+from mesh.snapshot.dependencies import Endpoints, Entries
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import (
-    Cluster,
-    Endpoint,
-    OutlierDetection,
-)
-from mesh.snapshot.traffic import (
-    compose_balancing,
-    reachable_instances,
-)
+from mesh.snapshot.parts import Cluster, Endpoint, OutlierDetection
+from mesh.snapshot.traffic import compose_balancing, reachable_instances
 from model.go.durations import SECOND
 from model.structs.catalog import ServiceRef
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset

@@ -9,42 +9,24 @@ from mesh import naming
 from mesh.chains import L7_PROTOCOLS
 from mesh.exports import EXPORTS, consuming_peers, without_namespaces
 from mesh.lookup import Lookup, WithoutNamespaces
-from mesh.naming import (
-    LOCAL_GATEWAY_STATS,
-)
+from mesh.naming import LOCAL_GATEWAY_STATS
 from mesh.peer_targets import PeerTarget, calling_peers, find_peer_target, find_server_name, is_relayed, may_be_relayed
 from mesh.sameness import expand_exports
-from mesh.snapshot.dependencies import (
-    Dependency,
-    EnabledFeatures,
-    Endpoints,
-    Entry,
-)
+from mesh.snapshot.dependencies import Dependency, EnabledFeatures, Endpoints, Entry
 from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_clusters import list_entries, local_cluster, subset_endpoints
-from mesh.snapshot.parts import (
-    Endpoint,
-    FilterChain,
-    TcpProxy,
-    port_protocol,
-)
+from mesh.snapshot.parts import Endpoint, FilterChain, TcpProxy, port_protocol
 from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DRAIN, PeerName, PeerPath
 from mesh.snapshot.relay import compose_relay
-from mesh.snapshot.traffic import (
-    compose_balancing,
-)
+from mesh.snapshot.traffic import compose_balancing
 from model.feature_gates import FULL_EXPORTS
 from model.kinds import EntryKind
 from model.namespaces import Stored
 from model.structs.base import Query
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedExportedServiceList
-from model.structs.config_entries import (
-    ExportedService,
-    ExportedServicesConfigEntry,
-    ServiceConsumer,
-)
+from model.structs.config_entries import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.routing import ServiceResolverConfigEntry
 
@@ -113,7 +95,8 @@ def compose_exports(
     is_full = has_full_exports(draft)
     chains: list[FilterChain] = []
     draining: list[str] = []
-    for exported in dict.fromkeys((*services, *resolvers, *splitters, *routers)):
+    # A name without instances may have lost its last entry, and still have streams.
+    for exported in dict.fromkeys((*services, *resolvers, *splitters, *routers, *draft.registration.peer_paths)):
         if not consuming_peers(exports, exported):
             continue
         if exported in routers and not is_full:
@@ -121,9 +104,7 @@ def compose_exports(
         if (choice := _choose_path(draft, exported, lookup, is_full)) is None:
             continue
         target, chain = choice
-        if chain is None:
-            draining += _drain_relay(draft, exported, exports, trust_domain) if is_full else ()
-        else:
+        if chain is not None:
             relays = list(compose_relay(draft, chain, exports, trust_domain))
             ports = _compose_further_ports(draft, relays, target.service)
             chains += *relays, *ports
@@ -131,7 +112,9 @@ def compose_exports(
                 draft.current_paths.add(PeerPath(exported, True, RELAY_DRAIN))
             if not ports:
                 continue
-        targets = _list_targets(draft, exported, target, exports, lookup, trust_domain, is_direct=chain is None)
+        elif is_full:
+            draining += _drain_relay(draft, exported, exports, trust_domain)
+        targets = _list_targets(draft, exported, target, exports, lookup, trust_domain)
         for name, item in targets.items():
             _add_cluster(draft, name, item, resolvers.get(item.service), timeout)
     return Relays(tuple(chains), tuple(draining))
@@ -171,7 +154,6 @@ def _list_targets(
     exports: ExportedServicesConfigEntry,
     lookup: Lookup,
     trust_domain: str,
-    is_direct: bool,
 ) -> dict[str, PeerTarget]:
     """Return where direct connections go, by their server names. An earlier name keeps its target for a while."""
     peers = sorted(calling_peers(exports, exported, target))
@@ -180,7 +162,7 @@ def _list_targets(
         PeerName(peer, find_server_name(exported, target, lookup, draft.datacenter, peer, trust_domain))
         for peer in peers
     ]
-    for path in draft.list_earlier_paths(exported) if is_direct else ():
+    for path in draft.list_earlier_paths(exported):
         if path.name is None or path.target is None or path.name in names:
             continue
         if path.name.peer in calling_peers(exports, exported, path.target):
@@ -188,8 +170,7 @@ def _list_targets(
             targets[path.name.server_name] = path.target
     for name in names:
         targets[name.server_name] = target
-        if is_direct:
-            draft.current_paths.add(PeerPath(exported, False, OVERLAP, name=name, target=target))
+        draft.current_paths.add(PeerPath(exported, False, OVERLAP, name=name, target=target))
     return targets
 
 

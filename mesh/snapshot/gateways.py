@@ -8,10 +8,7 @@ import msgspec
 from mesh import naming
 from mesh.exports import uses_mesh_gateways
 from mesh.lookup import WithoutNamespaces
-from mesh.naming import (
-    LOCAL_GATEWAY_STATS,
-    UNLINKED_STATS,
-)
+from mesh.naming import LOCAL_GATEWAY_STATS, UNLINKED_STATS
 from mesh.peer_targets import find_peer_target
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.central_defaults import PORT_PROTOCOLS
@@ -50,21 +47,13 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.settings import ACCEPT_PROXY_PROTOCOL, Settings
-from mesh.snapshot.traffic import (
-    alpn_protocols,
-    hash_policies,
-    subset_balancing,
-    timeout_seconds,
-)
+from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
 from model.go.ip import is_unspecified
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import Stored
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, ServiceRef
-from model.structs.config_entries import (
-    ClientAddressConfig,
-    DestinationConfig,
-)
+from model.structs.config_entries import ClientAddressConfig, DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
 
 _DEFAULT_REQUEST_TIMEOUT = 15.0
@@ -234,8 +223,9 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
         dependency = Endpoints(service.name, datacenter, wan=True, peer=peer, namespace=service.namespace)
         instances = draft.instances(dependency)
-        if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
-            draft.add_cluster(_remote_cluster(draft, instances.server_name, timeout, service), instances.endpoints)
+        for name in instances.server_names:
+            if peer in domains and naming.is_peered_sni(name, domains[peer]):
+                draft.add_cluster(_remote_cluster(draft, name, timeout, service), instances.endpoints)
 
 
 def _subsets(resolver: ServiceResolverConfigEntry | None) -> Iterable[tuple[str, ServiceResolverSubset]]:

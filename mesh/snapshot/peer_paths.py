@@ -47,6 +47,20 @@ class PeerPath:
     target: PeerTarget | None = field(default=None, hash=False)
 
 
+class OfferedPath(NamedTuple):
+    """What callers are told: whether requests are relayed, and the server name for connections that are not."""
+
+    is_relayed: bool
+    direct_name: str
+
+
+def delay_for_callers(told: OfferedPath, current: OfferedPath) -> float:
+    """Return the seconds that gateways and proxies get before callers learn of a change."""
+    if told.is_relayed != current.is_relayed:
+        return CALLER_DELAY if current.is_relayed else 0.0
+    return GATEWAY_DELAY if told.direct_name != current.direct_name else 0.0
+
+
 class PeerPaths(NamedTuple):
     """The paths of a snapshot: those that the entries ask for, and earlier ones that it keeps for a while."""
 

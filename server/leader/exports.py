@@ -20,6 +20,7 @@ from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import served_ports, virtual_port
+from mesh.snapshot.peer_paths import OfferedPath
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
@@ -125,15 +126,14 @@ def exported_service(
     return {name: rows, name + PROXY_SUFFIX: proxies}
 
 
-def find_direct_name(
+def find_path(
     store: Store, service: ServiceRef, peer: str, datacenter: str, trust_domain: str, watch: Watch
-) -> str | None:
-    """Return the server name by which our gateways pass a peer's connections on; None if they relay its requests."""
+) -> OfferedPath:
+    """Return the path that `exported_service` offers to a peer."""
     lookup, is_full = store.config_entries.lookup(watch), is_enabled(store, FULL_EXPORTS, watch)
-    if is_full and find_relayed_chain(service, lookup, datacenter) is not None:
-        return None
+    is_relayed = is_full and find_relayed_chain(service, lookup, datacenter) is not None
     target = find_peer_target(service, lookup, datacenter, is_full)
-    return find_server_name(service, target, lookup, datacenter, peer, trust_domain)
+    return OfferedPath(is_relayed, find_server_name(service, target, lookup, datacenter, peer, trust_domain))
 
 
 def _with_last_resort(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:
@@ -188,7 +188,7 @@ def _offer_connections(
 def _offer_requests(
     store: Store, chain: CompiledDiscoveryChain, sni: str, gateway: GatewayIdentity, direct: _Offer | None, watch: Watch
 ) -> _Offer:
-    """Describe a relayed service. Its further ports stay as in `direct`.
+    """Describe a relayed service. Its further ports stay as in `direct`, with a second server name if that differs.
 
     Callers accept only the gateway, or they would keep the connections that it passed on before it got the routes.
     With further ports, they must accept the service too; then a changed list of identities ends those connections.
@@ -196,7 +196,8 @@ def _offer_requests(
     meta = PeeringServiceMeta(protocol=chain.protocol, sni=[sni], spiffe_id=[gateway.uri])
     if direct is not None and len(direct.meta.ports or ()) > 1:
         identities = [*(direct.meta.spiffe_id or ()), f"{gateway.uri}/routes"]  # No certificate has the last one.
-        meta = msgspec.structs.replace(meta, ports=direct.meta.ports, spiffe_id=identities)
+        names = list(dict.fromkeys((sni, *(direct.meta.sni or ()))))
+        meta = msgspec.structs.replace(meta, ports=direct.meta.ports, sni=names, spiffe_id=identities)
     statuses = set[str]()
     for target in find_relay_targets(chain, effective_exports(store, watch)[0]):
         service = target.service_ref

@@ -24,7 +24,7 @@ from eventloop.task_group import StaggeredTaskGroup
 from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.snapshot.peer_paths import CALLER_DELAY, GATEWAY_DELAY
+from mesh.snapshot.peer_paths import OfferedPath, delay_for_callers
 from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
@@ -57,7 +57,7 @@ from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.exports import PROXY_SUFFIX, list_exports
 from server.endpoints.peering.peers import check_address, server_addresses
-from server.leader.exports import exported_service, find_direct_name, find_redundant_spellings, without_details
+from server.leader.exports import exported_service, find_path, find_redundant_spellings, without_details
 from server.leader.imports import (
     MAX_SERVICES,
     Change,
@@ -132,10 +132,10 @@ class PeerCall(Protocol):
 
 
 class _EncodedService(NamedTuple):
-    """The resources of a service that a peer may see, its `find_direct_name`, and the topics that those depend on."""
+    """The resources of a service that a peer may see, the path of its calls, and the topics that those depend on."""
 
     resources: dict[str, bytes]
-    direct_name: str | None
+    path: OfferedPath
     topics: frozenset[Topic]
 
 
@@ -373,15 +373,15 @@ class PeerStream:
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
-        sent_name: str | None = None
-        moved_at: float | None = None  # Since when the direct path that callers know is not the current one.
+        told: OfferedPath | None = None
+        moved_at: float | None = None  # Since when the path that callers know is not the current one.
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, direct_name, topics = await run_or_offload(lambda: self._encode_service(name, service))
+                resources, path, topics = await run_or_offload(lambda: self._encode_service(name, service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -394,12 +394,13 @@ class PeerStream:
             finally:
                 concurrent_changes.end()
             now = asyncio.get_running_loop().time()
-            wait = 0.0
-            if sent_name is not None and direct_name != sent_name:  # The gateways must be ready for the callers.
-                moved_at = now if moved_at is None else moved_at
-                wait = moved_at + (CALLER_DELAY if direct_name is None else GATEWAY_DELAY) - now
+            if path == told:
+                moved_at = None
+            elif moved_at is None:
+                moved_at = now
+            wait = 0.0 if told is None or moved_at is None else moved_at + delay_for_callers(told, path) - now
             if not (is_early := wait > 0):
-                sent_name, moved_at = direct_name, None
+                told, moved_at = path, None
             digests = {resource_name: _digest(value) for resource_name, value in resources.items()}
             if is_early or digests == sent:
                 watch.track(*topics)
@@ -419,8 +420,8 @@ class PeerStream:
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
         prefix = name.removesuffix(service.name)
         resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
-        direct_name = find_direct_name(context.fsm.store, service, peer, datacenter, trust_domain, watch)
-        return _EncodedService(resources, direct_name, frozenset(watch.topics))
+        path = find_path(context.fsm.store, service, peer, datacenter, trust_domain, watch)
+        return _EncodedService(resources, path, frozenset(watch.topics))
 
     # Imports
 

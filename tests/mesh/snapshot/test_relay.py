@@ -257,6 +257,15 @@ async def test_a_gateway_keeps_relayed_streams_after_the_router_but_not_after_th
     assert not await gateway.stays_open(1 if ending == "time" else 0)
 
 
+async def test_relayed_streams_outlive_the_only_entry_of_a_name_without_instances(world) -> None:
+    await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, Service="admin")
+    gateway = ChainWatcher(world, await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443))
+    assert await gateway.stays_open()
+    await world.server.call("ConfigEntry.Delete", op="delete", entry=ServiceRouterConfigEntry(name="web"))
+    assert await gateway.stays_open(OVERLAP)
+
+
 @pytest.mark.parametrize("default_allow", [False, True])
 async def test_a_sidecar_keeps_relayed_streams_after_their_route_but_not_after_a_denial(world, default_allow) -> None:
     world.default_allow = default_allow

@@ -362,6 +362,37 @@ def test_a_further_port_leads_a_peer_past_no_route(exporter, importer, tmp_path)
 
 
 @pytest.mark.usefixtures("from_lictor", "ports")
+def test_no_call_to_a_further_port_fails_while_a_redirect_changes(exporter, importer, tmp_path):
+    if importer.program != LabAgent.program:
+        pytest.skip("Consul 1.16 has no named ports")
+    far, (port,), results = exporter.server, free_ports(1), Counter()
+    for name in ("one", "two", "three"):
+        further = Service(name)
+        exporter.mesh.callback(further.shutdown)
+        main = {"Name": "main", "Port": exporter.services["late"].server_port, "Default": True}
+        far.write_entry("service-intentions", name, Sources=[allow("stats")])
+        exporter.mesh.service(name, Port=0, Ports=[main, {"Name": "metrics", "Port": further.server_port}])
+    export(far, *EXPORTED, "one")
+    upstream = {"DestinationName": "one", "DestinationPeer": "far", "DestinationPort": "metrics", "LocalBindPort": port}
+
+    def call_until_answer_from(name):
+        until(lambda: results.update([call(port) for _ in range(20)]) or call(port) == (200, name), interval=0)
+
+    try:
+        with Mesh(importer, tmp_path / "mesh") as mesh:
+            mesh.service("stats", proxy={"Upstreams": [upstream]})
+            until(lambda: call(port) == (200, "one"))
+            for name in ("two", "three"):
+                far.write_entry("service-resolver", "one", Redirect={"Service": name})
+                call_until_answer_from(name)
+            far.call("DELETE", "config/service-resolver/one")
+            call_until_answer_from("one")
+        assert {status for status, _ in results} == {200}
+    finally:
+        export(far, *EXPORTED)
+
+
+@pytest.mark.usefixtures("from_lictor", "ports")
 def test_a_further_port_behind_a_terminating_gateway_is_not_routed(exporter, importer, tmp_path):
     if importer.program != LabAgent.program:
         pytest.skip("Consul 1.16 has no named ports")
