@@ -154,8 +154,8 @@ class ChainHistory:
     """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
 
     __slots__ = (
-        *("_delta", "_epochs", "_has_counted", "_listeners", "_marked_tables", "_plain", "_reported_at"),
-        *("_unanswered", "_unread"),
+        *("_delta", "_epochs", "_has_counted", "_has_marks", "_listeners", "_marked_tables", "_plain"),
+        *("_reported_at", "_unanswered", "_unread"),
     )
 
     def __init__(self, delta: DeltaStream) -> None:
@@ -173,6 +173,8 @@ class ChainHistory:
         """The listeners that were sent, and that may have changed again before Envoy's answer."""
         self._marked_tables: dict[str, str] = {}
         """The marked versions that Envoy has presented, until their listeners have been compared with the target."""
+        self._has_marks = False
+        """Whether the last result has marked tables, which the acceptance of a listener may change."""
 
     def has_expired(self, now: float) -> bool:
         """Return whether `extend` would remove a chain because time has passed."""
@@ -189,7 +191,7 @@ class ChainHistory:
         elif request.kind == ROUTES and (marked := find_marked(request.known)):
             self._marked_tables, self._plain = marked, None
             return True
-        return is_first or (request.kind == LISTENER and request.problem is not None)
+        return is_first or (request.kind == LISTENER and (request.problem is not None or self._has_marks))
 
     def _restore(self, versions: Mapping[str, str]) -> None:
         """Begin with the listeners that Envoy has when it first asks for them."""
@@ -276,6 +278,7 @@ class ChainHistory:
         for owner, chains in retired.items():
             tables = with_resources(tables, disable_removed_guards(target, chains, owner))
         unrecorded = [name for item in self._listeners.values() for name in item.list_unrecorded_tables()]
+        self._has_marks = bool(unrecorded)
         if unrecorded:
             tables = with_resources(tables, {name: mark_table(tables[name]) for name in unrecorded if name in tables})
         elif self._listeners.keys() == layouts.keys() and not any(retired.values()):

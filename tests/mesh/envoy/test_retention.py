@@ -16,6 +16,7 @@ from mesh.envoy.retention import state
 from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
 from mesh.envoy.retention.guards import encode_empty_table
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
+from mesh.envoy.retention.table_marks import find_marked
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.snapshot.draft import PodServices
@@ -421,6 +422,17 @@ async def test_a_large_rejected_listener_outlives_a_grant_but_not_its_withdrawal
         await envoy.write(Kind="proxy-defaults", Name="global")
     await envoy.allow("shop")
     assert before.isdisjoint(envoy.chains()) and bool(envoy.chains("public")) == is_corrected
+
+
+async def test_route_tables_lose_their_mark_once_a_large_listener_is_accepted(monkeypatch):
+    monkeypatch.setattr(state, "MAX_BODY", 0)
+    envoy = await start("http")
+    envoy.reconnect()
+    await envoy.allow("shop", "batch")
+    assert find_marked({name: table.version for name, table in envoy.target[ROUTES].items()})
+    assert envoy.history.receive(Request(LISTENER, nonce="a0"))
+    await envoy.update()
+    assert not find_marked({name: table.version for name, table in envoy.target[ROUTES].items()})
 
 
 async def test_a_grant_closes_no_gateway_that_rejects_another_services_protocol():

@@ -100,6 +100,7 @@ def ports(importer):
     with Mesh(importer, importer.folder / "mesh") as mesh:
         until(lambda: all(importer.get(f"health/connect/{name}?peer=far") for name in EXPORTED))
         mesh.service("web", proxy={"Upstreams": upstreams})
+        until(lambda: call(ports["api"], "/admin") == (200, "admin"))
         yield ports
 
 
