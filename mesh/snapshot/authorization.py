@@ -15,7 +15,7 @@ from mesh.policies.selection import Policies, Workload, workload_of
 from mesh.snapshot.dependencies import CallingPeers, Entry, KeysAddress, PeerAccess
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Cluster, Endpoint, TrustBundle
-from mesh.snapshot.peer_paths import OVERLAP, RELAY_DRAIN, PeerPath
+from mesh.snapshot.peer_paths import DIRECT_OVERLAP, OVERLAP, RELAY_DRAIN, PeerPath
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
 from model.feature_gates import STRICT_INTENTIONS
 from model.go.json import to_json
@@ -74,7 +74,9 @@ def _list_calling_peers(
 ) -> tuple[list[TrustBundle], list[TrustBundle]]:
     """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
     digest = access.exports_digest
-    draft.current_paths.update(PeerPath(service, False, OVERLAP, bundle, digest) for bundle in access.direct)
+    for bundle in access.direct:
+        keep_for = DIRECT_OVERLAP if bundle in access.consumers else OVERLAP
+        draft.current_paths.add(PeerPath(service, False, keep_for, bundle, digest))
     for bundle in access.relayed:
         keep_for = RELAY_DRAIN + OVERLAP if bundle in access.consumers else OVERLAP
         draft.current_paths.add(PeerPath(service, True, keep_for, bundle, digest))

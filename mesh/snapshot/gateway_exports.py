@@ -17,7 +17,7 @@ from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_clusters import list_entries, local_cluster, subset_endpoints
 from mesh.snapshot.parts import Endpoint, FilterChain, TcpProxy, port_protocol
-from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DRAIN, PeerName, PeerPath
+from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DELAY, RELAY_DRAIN, PeerName, PeerPath
 from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.traffic import compose_balancing
 from model.feature_gates import FULL_EXPORTS
@@ -105,7 +105,7 @@ def compose_exports(
             continue
         target, chain = choice
         if chain is not None:
-            relays = list(compose_relay(draft, chain, exports, trust_domain))
+            relays = list(compose_relay(draft, chain, exports, lookup, trust_domain))
             ports = _compose_further_ports(draft, relays, target.service)
             chains += *relays, *ports
             if relays:
@@ -113,7 +113,7 @@ def compose_exports(
             if not ports:
                 continue
         elif is_full:
-            draining += _drain_relay(draft, exported, exports, trust_domain)
+            draining += _drain_relay(draft, exported, exports, lookup, trust_domain)
         targets = _list_targets(draft, exported, target, exports, lookup, trust_domain)
         for name, item in targets.items():
             _add_cluster(draft, name, item, resolvers.get(item.service), timeout)
@@ -127,7 +127,7 @@ def _choose_path(
 
     For a while, that may be the path from before a change: see `mesh.snapshot.peer_paths`.
     """
-    direct, relayed = PeerPath(exported, False, GATEWAY_DELAY), PeerPath(exported, True, GATEWAY_DELAY)
+    direct, relayed = PeerPath(exported, False, GATEWAY_DELAY), PeerPath(exported, True, RELAY_DELAY)
     earlier, may_relay = draft.list_earlier_paths(exported), is_full and may_be_relayed(exported, lookup)
     target = find_peer_target(exported, lookup, draft.datacenter, is_full)
     if may_relay or relayed in earlier:
@@ -175,7 +175,7 @@ def _list_targets(
 
 
 def _drain_relay(
-    draft: Draft, exported: ServiceRef, exports: ExportedServicesConfigEntry, trust_domain: str
+    draft: Draft, exported: ServiceRef, exports: ExportedServicesConfigEntry, lookup: Lookup, trust_domain: str
 ) -> list[str]:
     """Add the routes for connections from when a service was relayed, and return the server names of those."""
     path = PeerPath(exported, True, RELAY_DRAIN)
@@ -184,7 +184,8 @@ def _drain_relay(
     chain = draft.require(draft.local_chain(exported))
     if chain is None or chain.protocol not in L7_PROTOCOLS:
         return []
-    names = [name for relay in compose_relay(draft, chain, exports, trust_domain) for name in relay.server_names]
+    relays = compose_relay(draft, chain, exports, lookup, trust_domain)
+    names = [name for relay in relays for name in relay.server_names]
     if names:
         draft.kept_paths.add(path)
     return names

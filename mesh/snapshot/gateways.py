@@ -302,13 +302,13 @@ def _lifted_timeout(settings: Settings) -> float | None:
 
 
 def _find_peered_name(draft: Draft, service: ServiceRef, egresses: Sequence[_Egress]) -> str:
-    """Return the name of the egresses that get the calls of peers; "" if those go to another service."""
+    """Return the name of the egresses that get the calls of peers, also while a redirect takes those elsewhere."""
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
         return draft.require(Entry(kind, name, draft.datacenter, namespace=namespace))
 
-    target = find_peer_target(service, find if draft.has_namespaces else WithoutNamespaces(find), draft.datacenter)
-    subsets = target.subsets if target.service == service else []
+    lookup = find if draft.has_namespaces else WithoutNamespaces(find)
+    subsets = find_peer_target(service, lookup, draft.datacenter, may_divert=False).subsets
     candidates = [item for subset in subsets for item in egresses if item.subset == subset]
     return next((item.name for item in candidates if item.endpoints != ()), "")
 

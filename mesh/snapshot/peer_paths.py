@@ -4,10 +4,12 @@ Routers, splitters and redirects decide which service gets the calls, and whethe
 gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
 
 1. The proxies of the services accept the new path at once, and gateways a new server name.
-2. After `GATEWAY_DELAY`, gateways begin or cease to relay, and callers are told the new server name.
+2. After `GATEWAY_DELAY`, gateways begin to relay, and callers are told the new server name.
 3. After `CALLER_DELAY`, callers replace their direct connections by relayed ones.
-4. After `OVERLAP`, the proxies of the services refuse the old path, and gateways the old server name.
-5. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
+4. After `RELAY_DELAY`, gateways cease to relay. Callers were told at once, or are by then if the leader has changed.
+5. After `OVERLAP`, former targets refuse the peer, and gateways the old server name.
+6. After `DIRECT_OVERLAP`, the exported service refuses direct calls. That, too, leaves time for a new leader.
+7. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
 
 A proxy keeps only a path that it is serving, and only while its export and the peer's roots stay. Intentions apply.
 """
@@ -20,7 +22,7 @@ from mesh.peer_targets import PeerTarget
 from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog import ServiceRef
 
-GATEWAY_DELAY, CALLER_DELAY, OVERLAP, RELAY_DRAIN = 1.0, 3.0, 6.0, 600.0
+GATEWAY_DELAY, CALLER_DELAY, RELAY_DELAY, OVERLAP, DIRECT_OVERLAP, RELAY_DRAIN = 1.0, 3.0, 5.0, 6.0, 20.0, 600.0
 """Seconds from the change."""
 
 

@@ -11,7 +11,7 @@ from mesh.policies.revocation import may_revoke
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DRAIN, PathHistory
+from mesh.snapshot.peer_paths import DIRECT_OVERLAP, GATEWAY_DELAY, OVERLAP, RELAY_DELAY, RELAY_DRAIN, PathHistory
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
@@ -119,10 +119,11 @@ async def test_a_sidecar_accepts_a_path_before_the_gateway_takes_it_and_after_it
     web = await world.sidecar("web")
     assert await observe_paths(world, web) == DIRECT
     await route_to(world, NumRetries=1)
-    steps = 0, GATEWAY_DELAY / 2, GATEWAY_DELAY / 2, OVERLAP - GATEWAY_DELAY
+    steps = 0, GATEWAY_DELAY / 2, GATEWAY_DELAY / 2, DIRECT_OVERLAP - GATEWAY_DELAY
     passing, relaying = (False, True, True), (True, True, True)
     assert [await observe_paths(world, web, step) for step in steps] == [passing, passing, relaying, RELAYED]
     await switch_gate(world, False)
+    steps = 0, RELAY_DELAY / 2, RELAY_DELAY / 2, OVERLAP
     assert [await observe_paths(world, web, step) for step in steps] == [relaying, relaying, passing, passing]
     assert await observe_paths(world, web, RELAY_DRAIN) == DIRECT
 
@@ -188,6 +189,31 @@ async def test_requests_that_are_redirected_to_another_service_are_relayed(world
     assert (offer(world).sni, offer(world).spiffe_id) == ([SNI], [GATEWAY])
 
 
+@pytest.mark.parametrize("seconds", [0, RELAY_DELAY])
+async def test_requests_do_not_fail_over_to_another_service_after_the_last_router(world, seconds) -> None:
+    web, _ = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, NumRetries=1)
+    await observe_paths(world, web)
+    await world.server.call("ConfigEntry.Delete", op="delete", entry=ServiceRouterConfigEntry(name="web"))
+    await observe_paths(world, web)
+    await world.write(Kind="service-resolver", Name="web", Failover={"*": {"Service": "admin"}})
+    world.now += seconds
+    endpoints = dict((await compose_gateway(world)).endpoints)
+    assert {item.address for name in endpoints if "Relay" in name for item in endpoints[name]} == {"10.0.0.1"}
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+async def test_a_terminating_gateway_serves_a_peer_while_it_moves_to_a_redirect(world, protocol) -> None:
+    await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": protocol})
+    await world.register("web", "10.0.0.1", Service="web", Port=80)
+    await world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "web"}])
+    gateway = await world.register("exit", "10.0.0.8", Service="exit", Kind="terminating-gateway", Port=8443)
+    world.peer_paths["exit"] = PathHistory()
+    for redirect in ({}, {"Redirect": {"Service": "admin"}}):
+        await world.write(Kind="service-resolver", Name="web", **redirect)
+        assert any(SNI in chain.server_names for chain in listener(await world.compose(gateway), "default").chains)
+
+
 async def test_an_earlier_server_name_keeps_its_target_while_callers_learn_the_new_one(world) -> None:
     await world.write(Kind="proxy-defaults", Name="global")
     world.peer_paths["gw"] = PathHistory()
@@ -248,7 +274,7 @@ async def test_a_gateway_keeps_relayed_streams_after_the_router_but_not_after_th
     gateway = ChainWatcher(world, await world.register("gw", "10.0.0.9", Service="gw", Kind="mesh-gateway", Port=8443))
     assert await gateway.stays_open()
     await world.server.call("ConfigEntry.Delete", op="delete", entry=ServiceRouterConfigEntry(name="web"))
-    assert await gateway.stays_open(GATEWAY_DELAY)
+    assert await gateway.stays_open(RELAY_DELAY)
     assert await gateway.stays_open(RELAY_DRAIN - 1)
     if ending == "gate":
         await switch_gate(world, False)
@@ -291,7 +317,7 @@ async def test_direct_connections_outlive_a_redirect_but_not_their_export(world)
     web = ChainWatcher(world, await world.sidecar("web"))
     assert await web.stays_open()
     await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "admin"})
-    assert await web.stays_open(OVERLAP)
+    assert await web.stays_open(DIRECT_OVERLAP)
     await export(world, "other")
     assert not await web.stays_open()
 

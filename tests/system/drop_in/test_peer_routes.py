@@ -239,7 +239,7 @@ def test_no_call_fails_while_a_service_gets_its_first_router_and_loses_it(export
         return call_as(importer, "web", tmp_path, exporter.gateway_port, past_routes)
 
     def call_until(condition):
-        until(lambda: results.update([call(ports["late"]) for _ in range(20)]) or condition(), interval=0)
+        until(lambda: results.update([call(ports["late"]) for _ in range(20)]) or condition(), 60, interval=0)
 
     def is_relayed():
         return "x-routed" in exporter.services["late"].headers
@@ -286,7 +286,7 @@ def test_a_stream_that_has_outlived_its_route_ends_with_its_right(exporter, port
     far.write_entry("service-router", "late", **LEADING_TO_NEXT["service-router"])
     with held_response(ports["late"], exporter.services["next"]) as response:
         far.call("DELETE", "config/service-router/late")
-        count_results(ports["late"], OVERLAP + 1)
+        count_results(ports["late"], OVERLAP + 2)
         if ending == "export":
             export(far, *(name for name in EXPORTED if name != "late"))
         else:
