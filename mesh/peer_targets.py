@@ -76,7 +76,11 @@ def find_resolved_target(exported: ServiceRef, lookup: Lookup, datacenter: str) 
 
 def _find_shares(exported: ServiceRef, lookup: Lookup, datacenter: str) -> dict[ServiceRef, list[PeerShare]]:
     """Return the shares of a chain that stay in this datacenter, by their services. Raises RpcError."""
-    chain = compile_chain(exported, lookup, datacenter)
+    return _list_shares(compile_chain(exported, lookup, datacenter), datacenter)
+
+
+def _list_shares(chain: CompiledDiscoveryChain, datacenter: str) -> dict[ServiceRef, list[PeerShare]]:
+    """The chain must have no router."""
     nodes = chain.nodes or {}
     splits = [(split.weight, split.next_node) for split in nodes[chain.start_node].splits or ()]
     shares: dict[ServiceRef, list[PeerShare]] = {}
@@ -127,11 +131,12 @@ def may_be_relayed(service: ServiceRef, lookup: Lookup) -> bool:
     return has_routing(service, lookup) or (resolver is not None and resolver.redirect is not None)
 
 
-def is_relayed(chain: CompiledDiscoveryChain, target: PeerTarget) -> bool:
+def is_relayed(chain: CompiledDiscoveryChain) -> bool:
     """Return whether a chain for requests has routes, changes headers, or leads to another service or to several."""
     if chain.protocol not in L7_PROTOCOLS:
         return False
-    if chain.has_router or target.service != ServiceRef(chain.service_name, stored(chain.namespace)):
+    exported = ServiceRef(chain.service_name, stored(chain.namespace))
+    if chain.has_router or _list_shares(chain, chain.datacenter).keys() - {exported}:
         return True
     nodes, targets = chain.nodes or {}, chain.targets or {}
     splits = nodes[chain.start_node].splits or ()

@@ -401,7 +401,7 @@ class Instances(Part, frozen=True):
     protocol: str = ""
     server_name: str = ""
     server_names: tuple[str, ...] = ()
-    """Those of all ports."""
+    """Those of all ports, and the one that callers will request next."""
     identities: tuple[str, ...] = ()
     callers: tuple[tuple[str, tuple[str, ...] | None], ...] = ()
     peer_has_namespaces: bool = False
@@ -487,7 +487,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             has_gateways=any(map(_is_linked_gateway, services)),
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
             server_name=_choose_server_name(meta, self.port),
-            server_names=tuple((meta.sni or ())[:2]),
+            server_names=tuple((meta.sni or ())[:3]),
             identities=tuple(meta.spiffe_id or ()),
             callers=allowed_callers_by_namespace(meta) if metas else (),
             peer_has_namespaces=meta.has_namespaces,

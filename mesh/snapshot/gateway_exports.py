@@ -105,7 +105,7 @@ def compose_exports(
             continue
         target, chain = choice
         if chain is not None:
-            relays = list(compose_relay(draft, chain, exports, lookup, trust_domain))
+            relays = list(compose_relay(draft, chain, exports, trust_domain))
             ports = _compose_further_ports(draft, relays, target.service)
             chains += *relays, *ports
             if relays:
@@ -113,7 +113,7 @@ def compose_exports(
             if not ports:
                 continue
         elif is_full:
-            draining += _drain_relay(draft, exported, exports, lookup, trust_domain)
+            draining += _drain_relay(draft, exported, exports, trust_domain)
         targets = _list_targets(draft, exported, target, exports, lookup, trust_domain)
         for name, item in targets.items():
             _add_cluster(draft, name, item, resolvers.get(item.service), timeout)
@@ -133,7 +133,7 @@ def _choose_path(
     if may_relay or relayed in earlier:
         if (chain := draft.require(draft.local_chain(exported))) is None:
             return None
-        if may_relay and is_relayed(chain, target):
+        if may_relay and is_relayed(chain):
             if direct in earlier:
                 draft.kept_paths.add(direct)
                 return find_peer_target(exported, lookup, draft.datacenter, may_divert=False), None
@@ -175,7 +175,7 @@ def _list_targets(
 
 
 def _drain_relay(
-    draft: Draft, exported: ServiceRef, exports: ExportedServicesConfigEntry, lookup: Lookup, trust_domain: str
+    draft: Draft, exported: ServiceRef, exports: ExportedServicesConfigEntry, trust_domain: str
 ) -> list[str]:
     """Add the routes for connections from when a service was relayed, and return the server names of those."""
     path = PeerPath(exported, True, RELAY_DRAIN)
@@ -184,7 +184,7 @@ def _drain_relay(
     chain = draft.require(draft.local_chain(exported))
     if chain is None or chain.protocol not in L7_PROTOCOLS:
         return []
-    relays = compose_relay(draft, chain, exports, lookup, trust_domain)
+    relays = compose_relay(draft, chain, exports, trust_domain)
     names = [name for relay in relays for name in relay.server_names]
     if names:
         draft.kept_paths.add(path)

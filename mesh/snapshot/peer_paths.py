@@ -3,13 +3,14 @@
 Routers, splitters and redirects decide which service gets the calls, and whether directly or relayed. Its proxies, the
 gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
 
-1. The proxies of the services accept the new path at once, and gateways a new server name.
+1. The proxies of the services accept the new path at once, and the gateways of both sides a new server name.
 2. After `GATEWAY_DELAY`, gateways begin to relay, and callers are told the new server name.
 3. After `CALLER_DELAY`, callers replace their direct connections by relayed ones.
 4. After `RELAY_DELAY`, gateways cease to relay. Callers were told at once, or are by then if the leader has changed.
 5. After `OVERLAP`, former targets refuse the peer, and gateways the old server name.
-6. After `DIRECT_OVERLAP`, the exported service refuses direct calls. That, too, leaves time for a new leader.
-7. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
+6. After `LAST_CALLER_DELAY`, callers replace their connections again, and accept only gateways that relay.
+7. After `DIRECT_OVERLAP`, the exported service refuses direct calls. That, too, leaves time for a new leader.
+8. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
 
 A proxy keeps only a path that it is serving, and only while its export and the peer's roots stay. Intentions apply.
 """
@@ -22,8 +23,14 @@ from mesh.peer_targets import PeerTarget
 from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog import ServiceRef
 
-GATEWAY_DELAY, CALLER_DELAY, RELAY_DELAY, OVERLAP, DIRECT_OVERLAP, RELAY_DRAIN = 1.0, 3.0, 5.0, 6.0, 20.0, 600.0
-"""Seconds from the change."""
+# Seconds from the change:
+GATEWAY_DELAY = 1.0
+CALLER_DELAY = 3.0
+RELAY_DELAY = 5.0
+OVERLAP = 6.0
+LAST_CALLER_DELAY = 15.0
+DIRECT_OVERLAP = 20.0
+RELAY_DRAIN = 600.0
 
 
 class PeerName(NamedTuple):
@@ -47,20 +54,6 @@ class PeerPath:
     exports_digest: str = ""
     name: PeerName | None = None
     target: PeerTarget | None = field(default=None, hash=False)
-
-
-class OfferedPath(NamedTuple):
-    """What callers are told: whether requests are relayed, and the server name for connections that are not."""
-
-    is_relayed: bool
-    direct_name: str
-
-
-def delay_for_callers(told: OfferedPath, current: OfferedPath) -> float:
-    """Return the seconds that gateways and proxies get before callers learn of a change."""
-    if told.is_relayed != current.is_relayed:
-        return CALLER_DELAY if current.is_relayed else 0.0
-    return GATEWAY_DELAY if told.direct_name != current.direct_name else 0.0
 
 
 class PeerPaths(NamedTuple):

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 from mesh import naming
 from mesh.exports import consuming_peers
 from mesh.intentions import WILDCARD
-from mesh.lookup import Lookup
 from mesh.naming import RELAYED_CALLER, RELAYED_CALLER_HEADER
-from mesh.peer_targets import find_peer_target, find_relay_targets, is_relayed
+from mesh.peer_targets import find_relay_targets, is_relayed
 from mesh.policies.authorization import Authorization, Rule
 from mesh.proxy_code import code_of_proxy, is_marked
 from mesh.requests import HeaderChanges, HeaderMatch, Route, VirtualHost
@@ -33,7 +32,7 @@ _CLIENT_CERTIFICATE = "x-forwarded-client-cert"
 
 
 def compose_relay(
-    draft: Draft, chain: CompiledDiscoveryChain, exports: ExportedServicesConfigEntry, lookup: Lookup, trust_domain: str
+    draft: Draft, chain: CompiledDiscoveryChain, exports: ExportedServicesConfigEntry, trust_domain: str
 ) -> Iterator[FilterChain]:
     """Yield a mesh gateway's filter chain for a relayed service, unless it lacks the identity or the peers' roots."""
     service = ServiceRef(chain.service_name, stored(chain.namespace))
@@ -50,7 +49,7 @@ def compose_relay(
     draft.certificates[RELAY_CERTIFICATE] = KeyPair(RELAY_CERTIFICATE, leaf.certificate, leaf.private_key)
     draft.peers.update(bundles)
     targets = find_relay_targets(chain, exports)
-    if not is_relayed(chain, find_peer_target(service, lookup, draft.datacenter)):
+    if not is_relayed(chain):
         # It was relayed until a moment ago. Nobody has checked who may lead peers to the targets of its failover.
         targets = [item for item in targets if item.service_ref == service]
     targets = [item for item in targets if _checks_relayed_callers(draft, item.service_ref)]

@@ -173,7 +173,7 @@ class PeeringServiceMeta(Wire, frozen=True):
 
     Empty `callers` means all. It and `decisions` are about callers in `default`, `namespace_decisions` about all
     others, which may call only if the peer `has_namespaces`. Consul has only `protocol`, `sni` and `spiffe_id`.
-    A second `sni` is for the `ports` other than the default one.
+    A second `sni` is for the `ports` other than the default one, and a third is about to be used.
     """
 
     callers: Annotated[PeeredCallers | None, OMIT, WIRE_OMIT] = None

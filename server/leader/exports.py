@@ -20,7 +20,6 @@ from mesh.policies.summaries import summarize
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import served_ports, virtual_port
-from mesh.snapshot.peer_paths import OfferedPath
 from mesh.snapshot.settings import Settings
 from model.feature_gates import FULL_EXPORTS, PEERED_PORTS
 from model.filter import FilterError, compile_filter
@@ -57,6 +56,7 @@ from server.endpoints.mesh.gateways import connect_instances
 from server.endpoints.mesh.intentions import intentions_to
 from server.endpoints.peering.exports import PROXY_SUFFIX, effective_exports, find_relayed_chain
 from server.leader.imports import find_wan_address
+from server.leader.offers import OfferedPath
 from server.state.feature_gates import is_enabled
 from server.state.store import Store
 

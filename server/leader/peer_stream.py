@@ -24,7 +24,6 @@ from eventloop.task_group import StaggeredTaskGroup
 from mesh.exports import stream_name
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.snapshot.peer_paths import OfferedPath, delay_for_callers
 from model.codec.protobuf import ProtobufError
 from model.codec.wire import Wire
 from model.commands import CommandType
@@ -69,6 +68,7 @@ from server.leader.imports import (
     remove_all_but,
     remove_empty_nodes,
 )
+from server.leader.offers import OfferedPath, OfferHistory
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -132,9 +132,10 @@ class PeerCall(Protocol):
 
 
 class _EncodedService(NamedTuple):
-    """The resources of a service that a peer may see, the path of its calls, and the topics that those depend on."""
+    """What a peer may see of a service, the path of its calls, and the topics that those depend on."""
 
-    resources: dict[str, bytes]
+    instances: bytes
+    gateways: list[CheckServiceNode]
     path: OfferedPath
     topics: frozenset[Topic]
 
@@ -373,15 +374,14 @@ class PeerStream:
 
     async def _export_service(self, name: str, service: ServiceRef) -> None:
         sent: dict[str, bytes] = {}  # Empty resources are sent too: the peer may have rows from an earlier stream.
-        told: OfferedPath | None = None
-        moved_at: float | None = None  # Since when the path that callers know is not the current one.
+        offers = OfferHistory()
         while True:
             await checkpoint()  # There are thousands of these, and a change may concern all of them.
             store, watch = self._context.fsm.store, Watch()
             concurrent_changes = ChangesDuringRead(store.watches)
             concurrent_changes.begin()
             try:
-                resources, path, topics = await run_or_offload(lambda: self._encode_service(name, service))
+                instances, gateways, path, topics = await run_or_offload(lambda: self._encode_service(service))
             except Unanswered as error:
                 log.warning(
                     "cannot export a service to a peer yet: peer=%s service=%s error=%s",
@@ -394,18 +394,12 @@ class PeerStream:
             finally:
                 concurrent_changes.end()
             now = asyncio.get_running_loop().time()
-            if path == told:
-                moved_at = None
-            elif moved_at is None:
-                moved_at = now
-            wait = 0.0 if told is None or moved_at is None else moved_at + delay_for_callers(told, path) - now
-            if not (is_early := wait > 0):
-                told, moved_at = path, None
+            resources = {name: instances, name + PROXY_SUFFIX: _encode_instances(offers.choose(path, gateways, now))}
             digests = {resource_name: _digest(value) for resource_name, value in resources.items()}
-            if is_early or digests == sent:
+            if digests == sent:
                 watch.track(*topics)
                 if not concurrent_changes.affects(watch):
-                    await watch.wait(store.watches, wait if is_early else MAX_WATCH)
+                    await watch.wait(store.watches, min(offers.next_deadline - now, MAX_WATCH))
                 await asyncio.sleep(DEBOUNCE)
                 continue
             for resource_name, value in resources.items():
@@ -413,15 +407,14 @@ class PeerStream:
                     await self._send_resource(SERVICE, resource_name, value)
             sent = digests
 
-    def _encode_service(self, name: str, service: ServiceRef) -> _EncodedService:
+    def _encode_service(self, service: ServiceRef) -> _EncodedService:
         context, watch = self._context, Watch()
         peer, datacenter, trust_domain = self._peering.name, context.datacenter, context.ca.trust_domain
         default_allow = context.acl.settings.allows_connections
         exported = exported_service(context.fsm.store, service, peer, datacenter, trust_domain, watch, default_allow)
-        prefix = name.removesuffix(service.name)
-        resources = {prefix + bare_name: _encode_instances(rows) for bare_name, rows in exported.items()}
+        instances, gateways = _encode_instances(exported[service.name]), exported[service.name + PROXY_SUFFIX]
         path = find_path(context.fsm.store, service, peer, datacenter, trust_domain, watch)
-        return _EncodedService(resources, path, frozenset(watch.topics))
+        return _EncodedService(instances, gateways, path, frozenset(watch.topics))
 
     # Imports
 

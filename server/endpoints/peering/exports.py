@@ -165,7 +165,7 @@ def find_relayed_chain(service: ServiceRef, lookup: Lookup, datacenter: str) -> 
         chain = compile_chain(service, lookup, datacenter) if may_be_relayed(service, lookup) else None
     except RpcError:
         return None
-    return chain if chain is not None and is_relayed(chain, find_peer_target(service, lookup, datacenter)) else None
+    return chain if chain is not None and is_relayed(chain) else None
 
 
 def _matches_wildcard(store: Store, service: ServiceRef) -> bool:

@@ -18,6 +18,7 @@ from model.structs.catalog_rpc import RegisterRequest
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
 from server.leader.exports import exported_service
 from server.leader.imports import diff_service
+from server.leader.offers import OfferedPath, OfferHistory
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener
 from tests.support.namespaces import create_command
 
@@ -232,6 +233,23 @@ async def test_calls_to_a_peer_use_the_local_gateway_if_configured() -> None:
         tls = cluster(snapshot, name).tls
         assert (snapshot.endpoints[name], tls and tls.server_name) == (reached, asked), mode
     assert (await here.compose(gateway)).endpoints[asked] == theirs
+
+
+async def test_our_gateway_is_ready_for_the_server_name_that_a_peer_announces() -> None:
+    there, here = World(), await _imported()
+    await there.sidecar("web")
+    await there.register("gw", "203.0.113.1", Service="gw", Kind="mesh-gateway", Port=8443)
+    (row,) = exported_service(there.server.store, ServiceRef("web"), "west", "dc9", THEIRS, Watch())[
+        "web-sidecar-proxy"
+    ]
+    catalog = here.server.store.catalog.for_peer("east")
+    history, upcoming = OfferHistory(), f"next.default.default.west.external.{THEIRS}"
+    history.choose(OfferedPath(False, "web"), [row], 0)
+    rows = history.choose(OfferedPath(False, upcoming), [], 0)
+    for change in filter(None, diff_service(catalog, "east", "web-sidecar-proxy", rows, False)):
+        await here.server.raft.propose(encode_command(*change))
+    gateway = await here.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
+    assert (await here.compose(gateway)).endpoints[upcoming] == (Endpoint("203.0.113.1", 8443),)
 
 
 async def test_a_peer_cannot_claim_our_names_at_our_gateway() -> None:

@@ -9,6 +9,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.policies.authorization import Authorization, Rule
 from mesh.policies.revocation import may_revoke
 from mesh.proxy_code import UNPRIVILEGED
+from mesh.snapshot.dependencies import Entries
 from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.peer_paths import DIRECT_OVERLAP, GATEWAY_DELAY, OVERLAP, RELAY_DELAY, RELAY_DRAIN, PathHistory
@@ -212,6 +213,24 @@ async def test_a_terminating_gateway_serves_a_peer_while_it_moves_to_a_redirect(
     for redirect in ({}, {"Redirect": {"Service": "admin"}}):
         await world.write(Kind="service-resolver", Name="web", **redirect)
         assert any(SNI in chain.server_names for chain in listener(await world.compose(gateway), "default").chains)
+
+
+async def test_a_gateway_follows_the_chain_of_a_redirect_before_it_has_the_entry(world) -> None:
+    await world.sidecar("admin", "10.0.0.2")
+    await route_to(world, NumRetries=1)
+    world.peer_paths["gw"] = PathHistory()
+    await compose_gateway(world)
+    await world.server.call("ConfigEntry.Delete", op="delete", entry=ServiceRouterConfigEntry(name="web"))
+    await world.write(Kind="service-resolver", Name="web")
+    answer, resolvers = world.answer, Entries("service-resolver", "dc1")
+    earlier = await answer(resolvers)
+
+    async def answer_with_earlier_entries(dependency):
+        return earlier if dependency == resolvers else await answer(dependency)
+
+    world.answer = answer_with_earlier_entries
+    await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "admin"})
+    assert (await compose_gateway(world)).endpoints[f"Relay~admin.{TAIL}"]
 
 
 async def test_an_earlier_server_name_keeps_its_target_while_callers_learn_the_new_one(world) -> None:

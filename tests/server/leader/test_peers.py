@@ -7,7 +7,6 @@ from unittest import mock
 import pytest
 
 from eventloop.tasks import Tasks
-from mesh.snapshot import peer_paths
 from model.codec.wire import Wire
 from model.commands import CommandType
 from model.feature_gates import FULL_EXPORTS
@@ -26,7 +25,7 @@ from model.structs.peering import (
 from rpc.grpc import client
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
-from server.leader import peer_stream
+from server.leader import offers, peer_stream
 from server.leader.peer_stream import PeerStream, change_peering
 from server.leader.peers import PeerStreams, trusted_roots
 from server.peering_port import STREAM
@@ -219,7 +218,8 @@ async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gate
             await server.call_wire("Catalog.Register", {"Node": name, "Address": "10.0.0.1", "Service": sidecar})
             await put(server, Kind="service-resolver", Name="web", Redirect={"Service": name})
 
-    monkeypatch.setattr(peer_paths, delay, 3600)
+    monkeypatch.setattr(offers, delay, 3600)
+    monkeypatch.setattr(offers, "LAST_CALLER_DELAY", 0)
     server = await create_server(row := Peering(id="1", name="west"))
     await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
     await put(server, Kind="service-defaults", Name="web", Protocol="http" if delay == "CALLER_DELAY" else "tcp")
@@ -240,6 +240,6 @@ async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gate
         assert running._send_resource.call_count == 2
         assert running._send_resource.call_args != new._send_resource.call_args
 
-        monkeypatch.setattr(peer_paths, delay, 0.01)
+        monkeypatch.setattr(offers, delay, 0.01)
         await lead_to("b")
         await until_async(lambda: running._send_resource.call_args == new._send_resource.call_args)
