@@ -60,7 +60,7 @@ from server.endpoints.mesh.entry_rights import (
     authorize_entry,
     can_read,
     can_read_all,
-    require_change,
+    require_deletion,
     require_read,
     require_write,
 )
@@ -223,7 +223,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
     entry, authz = _place_entry(context, args)
     if not is_deleted_spelling(context.fsm.store, entry_key(entry)):
         entry = _as_stored(context.fsm.store, authz, entry)
-    require_change(context.fsm.store, authz, entry)
+    require_deletion(context.fsm.store, authz, entry)
     await record_deleted_spelling(context, entry_key(entry))
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":

@@ -4,6 +4,7 @@ The entries of gateways need mesh:write in every namespace, as their hosts becom
 Outside `default` they also need the permission for a service of their name, so that mesh:write opens no namespace.
 """
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -30,7 +31,7 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
 )
 from model.structs.catalog import ServiceRef
-from model.structs.config_rpc import CONFIG_ENTRY_KINDS, kind_of
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry, WorkloadSelector
@@ -162,9 +163,14 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
                 require_write(authz, holders[0])
     if isinstance(entry, _Diverting):
         _require_export(store, authz, entry)
-    if kind_of(entry) in ROUTING_KINDS and is_enabled(store, FULL_EXPORTS) and not authz.allowed("mesh", "write"):
-        _require_relay_targets(store, authz, entry)
+    _require_relay_targets(store, authz, entry_key(entry), entry)
     return authorize_entry_code(store, own, entry)
+
+
+def require_deletion(store: Store, authz: Authorizer, entry: Any) -> None:
+    """Raise RpcError unless a token may delete an entry, which may have hidden where other entries lead peers."""
+    require_change(store, authz, entry)
+    _require_relay_targets(store, authz, entry_key(entry), None)
 
 
 def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> None:
@@ -181,7 +187,7 @@ def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> Non
     source = ServiceRef(written.name, written.namespace)
     # A splitter must not hide a redirect, which applies once the splitter is deleted.
     find_target = find_resolved_target if isinstance(written, ServiceResolverConfigEntry) else find_peer_target
-    target = find_target(source, _lookup_anywhere(store, written), "").service
+    target = find_target(source, _lookup_anywhere(store, {entry_key(written): written}), "").service
     if authz.within(target.namespace).allowed("service", "write", target.name):
         return
     exports, _ = effective_exports(store, None)
@@ -191,30 +197,35 @@ def _require_export(store: Store, authz: Authorizer, written: _Diverting) -> Non
         raise _would_export(source, target)
 
 
-def _require_relay_targets(store: Store, authz: Authorizer, written: Any) -> None:
-    """Do the same as `_require_export` for the new targets of relayed services, in whichever datacenter they are."""
+def _require_relay_targets(store: Store, authz: Authorizer, key: EntryKey, written: Any) -> None:
+    """Do the same as `_require_export` for the new targets of relayed services, in whichever datacenter they are.
+
+    `written` is None for a deletion.
+    """
+    if key.kind not in ROUTING_KINDS or not is_enabled(store, FULL_EXPORTS) or authz.allowed("mesh", "write"):
+        return
     exports, _ = effective_exports(store, None)
 
     def list_targets(service: ServiceRef, lookup: Lookup) -> set[ServiceRef]:
         chain = find_relayed_chain(service, lookup, "")
         return {target.service_ref for target in ((chain and chain.targets) or {}).values() if not target.peer}
 
-    for source in list_aliases(store, ServiceRef(written.name, written.namespace)):
+    for source in list_aliases(store, ServiceRef(key.name, key.namespace)):
         if peers := consuming_peers(exports, source):
-            before = list_targets(source, _lookup_anywhere(store))
-            for target in list_targets(source, _lookup_anywhere(store, written)) - before:
+            before = list_targets(source, _lookup_anywhere(store, {}))
+            for target in list_targets(source, _lookup_anywhere(store, {key: written})) - before:
                 may_write = authz.within(target.namespace).allowed("service", "write", target.name)
                 if not may_write and peers - consuming_peers(exports, target):
                     raise _would_export(source, target)
 
 
-def _lookup_anywhere(store: Store, written: Any = None) -> Lookup:
-    """Return the entries as they would be with one more. Redirects name no datacenter, as entries apply in all."""
+def _lookup_anywhere(store: Store, changes: Mapping[EntryKey, Any]) -> Lookup:
+    """Return the entries as they would be after changes. Redirects name no datacenter, as entries apply in all."""
     stored_entries = store.config_entries.lookup()
 
     def find(kind: str, name: str, namespace: Stored = "") -> Any:
-        is_written = written is not None and EntryKey(kind, name, namespace) == entry_key(written)
-        entry = written if is_written else stored_entries(kind, name, namespace)
+        key = EntryKey(kind, name, namespace)
+        entry = changes[key] if key in changes else stored_entries(kind, name, namespace)
         if isinstance(entry, ServiceResolverConfigEntry) and entry.redirect is not None:
             return msgspec.structs.replace(entry, redirect=msgspec.structs.replace(entry.redirect, datacenter=""))
         return entry
@@ -224,7 +235,7 @@ def _lookup_anywhere(store: Store, written: Any = None) -> Lookup:
 
 def _would_export(source: ServiceRef, target: ServiceRef) -> PermissionDenied:
     return PermissionDenied(
-        f'peers can call "{source}", so this entry would export "{target}": '
+        f'peers can call "{source}", so this change would export "{target}": '
         "that needs 'service:write' on it, or 'mesh:write'"
     )
 

@@ -78,3 +78,28 @@ async def test_a_failover_behind_a_redirect_needs_the_same_permission(datacenter
     await write(ROOT, Kind="service-resolver", Name="web", Redirect={"Service": "next", "Datacenter": datacenter})
     failover = {"Kind": "service-resolver", "Name": "next", "Failover": {"*": {"Service": "db"}}}
     assert 'would export "db"' in await refusal(write((await server.token("next")).secret_id, **failover))
+
+
+async def test_deleting_a_splitter_must_not_uncover_a_target_for_peers() -> None:
+    server = await acl_server()
+    await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True, token=ROOT)
+    await server.policy("team", 'service_prefix "web" { policy = "write" } service "db" { policy = "read" }')
+    await server.policy("db", 'service "db" { policy = "write" }')
+    team = (await server.token("team")).secret_id
+
+    async def write(token: str, **fields: object) -> None:
+        await server.call("ConfigEntry.Apply", op="upsert", entry=parse_entry(fields), token=token)
+
+    async def delete_splitter(token: str) -> None:
+        await server.call("ConfigEntry.Delete", op="delete", entry=parse_entry(splitter), token=token)
+
+    await write(ROOT, Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
+    await write(
+        ROOT, Kind="exported-services", Name="default", Services=[{"Name": "web", "Consumers": [{"Peer": "a"}]}]
+    )
+    splitter = {"Kind": "service-splitter", "Name": "web-2", "Splits": [{"Service": "web-3", "Weight": 100}]}
+    await write(team, **splitter)
+    await write(team, Kind="service-resolver", Name="web-2", Failover={"*": {"Service": "db"}})
+    await write(team, Kind="service-router", Name="web", Routes=[{"Destination": {"Service": "web-2"}}])
+    assert 'would export "db"' in await refusal(delete_splitter(team))
+    await delete_splitter((await server.token("team", "db")).secret_id)
