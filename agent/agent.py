@@ -324,6 +324,7 @@ class Agent:
             self._has_namespaces,
             self.namespace_tracker,
             self.all_proxies.catalogued.find_pod,
+            self.data.path,
         )
 
     def _has_namespaces(self) -> bool:

@@ -10,6 +10,7 @@ import logging
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -19,6 +20,7 @@ from agent.proxies.composer import Composer, Follower, Results, Source, Token
 from agent.proxies.node_agents import ListMembers
 from agent.proxies.own_token import OwnToken
 from agent.proxies.queries import Queries
+from agent.proxies.saved_paths import ProxyKey, SavedPaths
 from agent.proxies.shared_calls import CallsSource
 from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload
 from agent.security.leaf_certificates import LeafCertificates
@@ -88,10 +90,6 @@ class ClusterSettings(NamedTuple):
     recursors: tuple[Endpoint, ...] = ()
 
 
-_ProxyKey = tuple[ScopedID, bool]
-"""The ID of a proxy, and whether its data plane parses HTTP."""
-
-
 class ProxySnapshots:
     """Snapshots by the ID and namespace of their proxies."""
 
@@ -108,6 +106,7 @@ class ProxySnapshots:
         has_namespaces: Callable[[], bool] = lambda: False,
         namespaces: NamespaceTracker | None = None,
         find_pod: Callable[[ScopedID], PodServices | None] = lambda _: None,
+        data_dir: Path | None = None,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
@@ -116,6 +115,7 @@ class ProxySnapshots:
         """
         self._remote_address = remote_address
         self._find_pod = find_pod
+        self._saved_paths = SavedPaths(data_dir)
         self._namespaces = namespaces or NamespaceTracker(caller, cluster.datacenter)
         self._namespaces.on_change.append(self._namespace_changed)
         self._has_seen_namespace = False
@@ -129,10 +129,10 @@ class ProxySnapshots:
             self._open_source, self._choose_token, cluster.datacenter, synced, self._update_interval
         )
         self._cluster = cluster
-        self._handles: dict[_ProxyKey, ProxySnapshotHandle] = {}
-        self._user_counts: dict[_ProxyKey, int] = {}
+        self._handles: dict[ProxyKey, ProxySnapshotHandle] = {}
+        self._user_counts: dict[ProxyKey, int] = {}
         """The number of users of each snapshot."""
-        self._expiry_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
+        self._expiry_timers: dict[ProxyKey, asyncio.TimerHandle] = {}
         self._by_follower: dict[Follower, ProxySnapshotHandle] = {}
         proxies.on_change.append(self._registration_changed)
         self._activator_ports: dict[ScopedID, ActivatorPorts] = {}
@@ -183,8 +183,9 @@ class ProxySnapshots:
         finally:
             self._remove(proxy)
 
-    def _add(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> None:
+    def _add(self, proxy: ProxyKey, handle: ProxySnapshotHandle) -> None:
         self._handles[proxy] = handle
+        handle.peer_paths = self._saved_paths.take(proxy, asyncio.get_running_loop().time())
         handle.follower = Follower(proxy[0], partial(self._compose, proxy))
         self._by_follower[handle.follower] = handle
         self._namespaces.set_user(proxy[0].namespace, proxy, True)
@@ -212,17 +213,17 @@ class ProxySnapshots:
         handle = self._handles.get((proxy_id, False))
         return handle.origin[0].service if handle and handle.is_deregistered and handle.origin else None
 
-    def _expire_later(self, proxy: _ProxyKey) -> None:
+    def _expire_later(self, proxy: ProxyKey) -> None:
         if (expiring := self._expiry_timers.get(proxy)) is not None:
             expiring.cancel()
         seconds = SNAPSHOT_TTL if self.is_registered(proxy[0]) else DEREGISTERED_TTL
         self._expiry_timers[proxy] = asyncio.get_running_loop().call_later(seconds, self._forget, proxy)
 
-    def _forget(self, proxy: _ProxyKey) -> None:
+    def _forget(self, proxy: ProxyKey) -> None:
         del self._expiry_timers[proxy], self._user_counts[proxy]
         self._remove(proxy)
 
-    def _remove(self, proxy: _ProxyKey) -> None:
+    def _remove(self, proxy: ProxyKey) -> None:
         if (handle := self._handles.pop(proxy, None)) is None:
             return  # All are closed.
         del self._by_follower[handle.follower]
@@ -240,6 +241,9 @@ class ProxySnapshots:
         self.freeze()
         for expiring in self._expiry_timers.values():
             expiring.cancel()
+        histories = {proxy: handle.peer_paths for proxy, handle in self._handles.items() if handle.stand_in is None}
+        if histories:
+            self._saved_paths.save(histories, asyncio.get_running_loop().time())
         self._handles.clear()
 
     def refresh(self) -> None:
@@ -297,10 +301,10 @@ class ProxySnapshots:
                 self._expire_later(proxy)
             self._compose_soon(proxy)
 
-    def _compose_soon(self, proxy: _ProxyKey) -> None:
+    def _compose_soon(self, proxy: ProxyKey) -> None:
         self._composer.compose_soon(self._handles[proxy].follower)
 
-    async def _compose(self, proxy: _ProxyKey) -> None:
+    async def _compose(self, proxy: ProxyKey) -> None:
         proxy_id = proxy[0]
         handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
         if handle is None:
@@ -325,7 +329,7 @@ class ProxySnapshots:
             if not self._withdraw_if_outlived(proxy, handle) and _is_identity_refused(handle, (identity,)):
                 handle.mark_refused()
 
-    def _describe(self, proxy: _ProxyKey, effective: EffectiveProxy) -> Registration:
+    def _describe(self, proxy: ProxyKey, effective: EffectiveProxy) -> Registration:
         (proxy_id, reads_http), service = proxy, effective.service
         pod = self._find_pod(proxy_id)
         self._has_seen_namespace |= any(item.namespace for item in (service, *(pod.further if pod else ())))
@@ -346,7 +350,7 @@ class ProxySnapshots:
         )
 
     async def _publish(
-        self, proxy: _ProxyKey, handle: ProxySnapshotHandle, registration: Registration, token: str
+        self, proxy: ProxyKey, handle: ProxySnapshotHandle, registration: Registration, token: str
     ) -> None:
         """Give a proxy a whole snapshot, or leave it its last one."""
         proxy_id, service, version, follower = proxy[0], registration.service, handle.version, handle.follower
@@ -401,7 +405,7 @@ class ProxySnapshots:
         own = {key: value for key, value in results.items() if handle.follower.sources[key].token is not None}
         return {key: value for key, value in handle.frozen_calls.items() if key in results} | own
 
-    def _withdraw_if_outlived(self, proxy: _ProxyKey, handle: ProxySnapshotHandle) -> bool:
+    def _withdraw_if_outlived(self, proxy: ProxyKey, handle: ProxySnapshotHandle) -> bool:
         """Stop a proxy that would start in the successor of a deleted namespace with a token that is gone."""
         if handle.snapshot is not None or proxy[0].namespace not in self._namespaces.deleted:
             return False

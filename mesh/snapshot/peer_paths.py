@@ -66,25 +66,26 @@ class PeerPaths(NamedTuple):
 class PathHistory:
     """The paths that one proxy serves. `now` is in seconds, from a monotonic clock."""
 
-    __slots__ = ("_current", "_deadlines")
+    __slots__ = ("current", "deadlines")
 
-    def __init__(self) -> None:
-        self._current: Set[PeerPath] = frozenset()
-        self._deadlines: dict[PeerPath, float] = {}
+    def __init__(self, current: Set[PeerPath] = frozenset(), deadlines: Mapping[PeerPath, float] | None = None) -> None:
+        self.current = current
+        self.deadlines = deadlines or {}
+        """For the paths that it keeps."""
 
     def list_keepable(self, now: float) -> Mapping[ServiceRef, Set[PeerPath]]:
         """Return the paths that the next snapshot may keep, by their services."""
         paths: dict[ServiceRef, set[PeerPath]] = {}
-        for path in (*self._current, *(path for path, deadline in self._deadlines.items() if now < deadline)):
+        for path in (*self.current, *(path for path, deadline in self.deadlines.items() if now < deadline)):
             paths.setdefault(path.service, set()).add(path)
         return paths
 
     def record(self, paths: PeerPaths, now: float) -> None:
         """Record the paths of a new snapshot."""
-        self._current = paths.current
-        self._deadlines = {path: self._deadlines.get(path, now + path.keep_for) for path in paths.kept}
+        self.current = paths.current
+        self.deadlines = {path: self.deadlines.get(path, now + path.keep_for) for path in paths.kept}
 
     @property
     def next_deadline(self) -> float | None:
         """When the snapshot must be composed again, to give up a path that it keeps."""
-        return min(self._deadlines.values(), default=None)
+        return min(self.deadlines.values(), default=None)

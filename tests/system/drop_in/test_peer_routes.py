@@ -485,3 +485,41 @@ def test_a_gateway_routes_only_while_it_has_permission_for_the_mesh(exporter, im
         until(lambda: call_service("api") == 200, 40)
     finally:
         far.put("agent/service/deregister/demoted")
+
+
+def is_connected(admin_port):
+    return "connected_state: 1" in ask(admin_port, "/stats?filter=control_plane")[1]
+
+
+def test_a_move_goes_on_after_a_restart_of_the_agent(tmp_path):
+    """A gateway keeps the streams of a deleted router, and a sidecar the direct calls from before a first one."""
+    with Lab(LICTOR, tmp_path / "far") as lab, Lab(LICTOR, tmp_path / "near") as other:
+        far, near, (port,) = lab.start_server(datacenter="far"), other.start_server(), free_ports(1)
+        establish_peering(near, far)
+        far.write_entry("proxy-defaults", "global", Config={"protocol": "http", "local_request_timeout_ms": 0})
+        far.write_entry("service-router", "api", Routes=[route("/", "next", RequestTimeout="1m")])
+        export(far, "api", "late")
+        called, callers = (lab.enter_context(Mesh(agent, agent.folder / "mesh")) for agent in (far, near))
+        services = {name: called.service(name) for name in ("api", "next", "late")}
+        for name in services:
+            far.put(f"agent/check/pass/{name}-proxy-up")  # Only a reported status outlives a restart.
+        gateway = start_gateway(called, "mesh-gateway", "edge")
+        upstream = {"DestinationName": "api", "DestinationPeer": "far", "LocalBindPort": port}
+        callers.service("web", proxy={"Upstreams": [upstream]})
+        until(lambda: call(port) == (200, "next"))
+        past_routes = near, "web", tmp_path, gateway, f"late.default.far.internal.{trust_domain(far)}"
+        until(lambda: call_as(*past_routes) == 200)
+
+        with held_response(port, services["next"]) as response:
+            far.call("DELETE", "config/service-router/api")
+            far.write_entry("service-router", "late", Routes=[route("/admin", "next")])
+            until(lambda: call(port) == (200, "api"))
+            far.stop()
+            far.start()
+            far.ready()
+            until(lambda: all(is_connected(called.admin[name]) for name in ("edge", "late")))
+            assert count_results(port, 3).keys() == {(200, "api")}
+            assert call_as(*past_routes) == 200
+            services["next"].release.set()
+            assert response.read() == b"next"
+        until(lambda: call_as(*past_routes) in (0, 403), 60)
