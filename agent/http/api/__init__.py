@@ -26,6 +26,7 @@ TAGS = {
     "agent.http.api.mesh.discovery_chain": "discovery_chain",
     "agent.http.api.mesh.intentions": "intentions",
     "agent.http.api.mesh.peering": "peering",
+    "agent.http.api.mesh.proxies": "connect",
     "agent.http.api.mesh.proxy_traffic": "proxy_traffic",
     "agent.http.api.mesh.spiffe": "spiffe",
     "agent.http.api.mesh.tap": "tap",
