@@ -35,7 +35,10 @@ from agent.http.server import HttpServer
 from agent.http.transport.early_ports import Ports
 from agent.program_loader import ProgramLoader
 from agent.proxies.access_logs import ACCESS_LOG_METHOD, AccessLogStream
+from agent.proxies.built_in_links import BuiltInLinks
 from agent.proxies.grpc_ports import GrpcPorts
+from agent.proxies.monitoring.monitor import ProxyMonitor
+from agent.proxies.monitoring.reporter import StatusReporter
 from agent.proxies.pod_proxies import PodProxiesStream
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
@@ -77,8 +80,10 @@ from model.metrics import Metrics
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
+from model.structs.proxy_status import CLIENT_REPORT_INTERVAL, REPORT_QUERY, SERVER_REPORT_INTERVAL
 from rpc.addresses import has_ipv6
 from rpc.grpc.server import Method, coroutine
+from rpc.long_poll import LongPoll
 from rpc.pool import DEFAULT_QUERY_TIME
 from rpc.security import Security, TlsRules
 from server.acl.remote import RemoteTokens
@@ -181,6 +186,8 @@ class Agent:
         self.proxy_tokens = ProxyTokens(
             self.local, self.namespace_tracker.deleted, self.access.authorizer, self.proxies.list_refusals
         )
+        self.proxy_monitor, self.status_reporter = self._create_monitor()
+        self.built_in_links = BuiltInLinks(self.proxy_monitor)
         self.on_demand: OnDemandSupervisor | None = None
         self.events = self._create_events()
 
@@ -195,7 +202,7 @@ class Agent:
         )
         self.dns = DnsServer(packets, config)
         self.xds_server = XdsServer(
-            self.proxies,
+            self.proxy_monitor,
             self.access,
             self.all_proxies.catalogued,
             self.local,
@@ -327,6 +334,23 @@ class Agent:
             self.data.path,
         )
 
+    def _create_monitor(self) -> tuple[ProxyMonitor, StatusReporter]:
+        server, tokens = self.server, self.tokens
+
+        def list_tokens() -> list[str]:
+            return [server.management_secret] if server is not None else [tokens.agent, tokens.default]
+
+        def list_registration_queries() -> list[LongPoll[Any]]:
+            defaults = self.central_defaults.list_queries() if self.central_defaults is not None else []
+            return [*defaults, *self.all_proxies.catalogued.list_queries()]
+
+        find_key = (lambda: server.proxy_key) if server is not None else None
+        monitor = ProxyMonitor(self.proxies, self.all_proxies, self.local, self.data.path, list_tokens, find_key)
+        interval = CLIENT_REPORT_INTERVAL if server is None else SERVER_REPORT_INTERVAL
+        return monitor, StatusReporter(
+            monitor, self.delegate, self.config.node_name, lambda: list_tokens()[0], interval, list_registration_queries
+        )
+
     def _has_namespaces(self) -> bool:
         return self.namespaces.enabled
 
@@ -414,6 +438,8 @@ class Agent:
             )
         elif isinstance(event, QueryReceived) and event.name == OLDER_PROXIES_QUERY:
             respond(event, self.proxy_inspector.older_proxies.encode())
+        elif isinstance(event, QueryReceived) and event.name == REPORT_QUERY:
+            self.status_reporter.report_soon()
 
     def remember_servers(self) -> None:
         """Store the addresses of the servers, if that is enabled."""

@@ -193,6 +193,7 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     stack.callback(agent.dns_cache.close)
     stack.callback(agent.proxies.close)
     stack.callback(agent.all_proxies.close)
+    stop_at_exit(agent.proxy_monitor.save)
     stop_at_exit(agent.traffic.close)
     stop_at_exit(agent.access.close)
     stop_at_exit(agent.tasks.close)
@@ -289,6 +290,8 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         tasks.keep("updating the last-seen timestamp", lambda: _update_last_seen(data_dir))
     tasks.keep("expiring unused cache entries", lambda: expire_periodically(agent))
     tasks.keep("rechecking the tokens of Envoys", agent.xds_server.recheck_tokens_forever)
+    tasks.keep("checking whether proxies are up to date", agent.proxy_monitor.run)
+    tasks.keep("reporting the status of proxies", agent.status_reporter.run)
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))
     if config.server:

@@ -5,12 +5,14 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from agent.proxies.envoy_binary import advise_installation
-from agent.proxies.xds_server import XdsServer, refusal_code
+from agent.proxies.monitoring.subjects import identify_client
+from agent.proxies.xds_server import XdsServer
+from agent.proxies.xds_stream import refusal_code
 from eventloop.imports import import_in_thread
 from eventloop.tasks import Tasks
 from mesh.explain.facts import ProxyQuery, ProxyReport
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER, is_grpc_program
-from model.errors import PermissionDenied, RpcError
+from model.errors import AccessDenied, PermissionDenied, RpcError
 from model.structs.catalog import Node
 from rpc.grpc.deferred_handler import DeferredHandler
 from rpc.grpc.server import Call, Handler, Method
@@ -41,7 +43,14 @@ class ProgramLoader:
                 raise PermissionDenied("the token may not write any service")
             return (await self._load()).open_stream(method, call, authorizer)
         except RpcError as error:
-            raise CallError(refusal_code(error), error.text) from None
+            refusal, monitor = CallError(refusal_code(error), error.text), self._xds_server.monitor
+            record = monitor.find_records(identify_client(call.token, call.metadata[SUBJECT_HEADER])).get("")
+            if record is None or not isinstance(error, AccessDenied):
+                raise refusal from None
+        monitor.note_refusal(record, f"its token is refused: {refusal.text}")
+        if method != DISCOVERY_METHOD or not record.closed:
+            raise refusal
+        return (await self._load()).open_closing_stream(call, record, refusal)
 
     async def _load(self) -> "GrpcPrograms":
         try:

@@ -10,6 +10,7 @@ from gossip.core import Status
 from model.kinds import EntryKind
 from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
+from model.structs.proxy_status import SyncState
 from server.autopilot.rules import failure_tolerance
 from server.certificate_authority.roots import find_issuer
 from server.server import Server
@@ -52,6 +53,9 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     """Set the gauges that only the leader reports."""
     store = server.fsm.store
     _update_peering_gauges(server, metrics)
+    for state in SyncState:
+        metrics.set_gauge("mesh.proxies", float(server.proxy_statuses.counts.get(state, 0)), state=state.value)
+    metrics.set_gauge("mesh.proxies_admitting_denied", float(server.proxy_statuses.admitting_denied))
     lock = store.kv.entries.get(DEFAULT_LOCK_KEY)
     if lock is not None and (age := read_age(lock.value or b"", time.time())) is not None:
         metrics.set_gauge("backup.age", age.seconds)

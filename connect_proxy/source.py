@@ -13,7 +13,7 @@ import msgspec
 from eventloop.backoff import Backoff
 from http_client.api.client import AsyncApiClient, UnreachableError
 from http_client.api.protocol import ApiConfig, ApiError, ApiResponse, join_path
-from mesh.snapshot.compat import CHECKS_NAMESPACES, parse_snapshot
+from mesh.snapshot.compat import CHECKS_NAMESPACES, CLOSE_PORTS_HEADER, CLOSED_PORTS, deny_all_callers, parse_snapshot
 from mesh.snapshot.parts import Snapshot
 from mesh.traffic.observations import Observation
 from model.errors import UNRESOLVED_ACCESSOR, ACLNotFound, PermissionDenied
@@ -27,7 +27,7 @@ WAIT_SECONDS = 60
 MAX_INVALID_RESPONSES = 10
 """Consecutive invalid responses after which a proxy exits, rather than keep running with outdated intentions."""
 MAX_REFUSALS = 5
-"""Consecutive refusals of its token after which a proxy stops listening, since it would miss new denials."""
+"""Consecutive refusals of its token after which a proxy stops listening, unless the agent watches for new denials."""
 MAX_RESPONSE_BYTES = 16 << 20
 _REFUSED_VERSION = "refused"
 """Differs from the hash of every snapshot, so that the agent responds at once when it accepts the token again."""
@@ -51,14 +51,17 @@ class AgentSource:
         self._proxy = proxy
         self._proxy_id = ""
         """That of the snapshots: the agent names an unregistered proxy."""
+        self._closed_ports = ""
+        """The inbound ports that the agent has had closed, separated by commas."""
         self._namespace = ""
         """That of the snapshots. Requests name it, since a deleted token no longer does."""
 
     async def snapshots(self) -> AsyncIterator[Snapshot | None]:
         """Yield every new snapshot, or None if the namespace was deleted; retries while the agent is unreachable.
 
-        It waits for a proxy's registration. A snapshot has no listeners while the agent refuses the token. Raises
-        SourceError when the agent rejects the first request, or keeps sending invalid responses.
+        It waits for a proxy's registration. A snapshot lacks the listeners that may admit a denied caller, as while the
+        agent refuses the token. Raises SourceError when the agent rejects the first request, or keeps sending invalid
+        responses.
         """
         rejections = (400, 404) if isinstance(self._proxy, dict) else (400,)
         version, backoff, succeeded, invalid = "", Backoff(0.25, 5.0), False, 0
@@ -74,7 +77,12 @@ class AgentSource:
                     version = ""
                     yield None
                     continue
-                refusals = refusals + 1 if self._is_token_refused(response) else 0
+                is_watched = bool(response.head.all(CLOSE_PORTS_HEADER))
+                refusals = refusals + 1 if self._is_token_refused(response) and not is_watched else 0
+                has_other_ports = self._note_closed_ports(response)
+                if has_other_ports and self._closed_ports and snapshot is not None and version:
+                    yield self._without_closed(snapshot, keeps_listening=True)  # That ends their connections.
+                    yield self._without_closed(snapshot)
                 if refusals == MAX_REFUSALS and snapshot is not None and version:
                     log.error("the proxy accepts no new connections while the agent refuses its token")
                     version = _REFUSED_VERSION
@@ -99,9 +107,31 @@ class AgentSource:
             backoff.reset()
             succeeded, invalid, self._namespace, self._proxy_id = True, 0, snapshot.namespace, snapshot.proxy_id
             current = response.head.get("X-Consul-ContentHash", "")
-            if current != version or not current:
+            if current != version or not current or has_other_ports:
                 version = current
-                yield snapshot
+                yield self._without_closed(snapshot)
+
+    def _note_closed_ports(self, response: ApiResponse) -> bool:
+        """Note the ports that the agent wants closed; returns whether that is a change. Only a snapshot opens any."""
+        ports = response.head.get(CLOSE_PORTS_HEADER)
+        if ports == self._closed_ports or (not ports and response.status != 200):
+            return False
+        if ports:
+            log.error("closing ports whose rules are outdated, and admit a denied caller: ports=%s", ports)
+        self._closed_ports = ports
+        return True
+
+    def _without_closed(self, snapshot: Snapshot, keeps_listening: bool = False) -> Snapshot:
+        """Return a snapshot without the closed ports; with `keeps_listening`, they deny all callers instead."""
+        if not self._closed_ports:
+            return snapshot
+        listeners, ports = [], self._closed_ports.split(",")
+        for listener, denying in zip(snapshot.listeners, deny_all_callers(snapshot).listeners, strict=True):
+            if listener.direction != "inbound" or str(listener.port) not in ports:
+                listeners.append(listener)
+            elif keeps_listening:
+                listeners.append(denying)
+        return msgspec.structs.replace(snapshot, listeners=tuple(listeners))
 
     def _is_token_refused(self, response: ApiResponse) -> bool:
         """Return whether the proxy's token is gone or has lost its permission; an outage of the servers is neither."""
@@ -111,6 +141,7 @@ class AgentSource:
 
     async def _fetch(self, version: str) -> ApiResponse:
         params = {"hash": version, "wait": f"{WAIT_SECONDS}s", CHECKS_NAMESPACES: "true"}
+        params[CLOSED_PORTS] = self._closed_ports or "none"
         if self._namespace:
             params["ns"] = self._namespace
         if isinstance(self._proxy, dict):

@@ -224,6 +224,7 @@ from model.structs.peering import (
     PeeringTokenRequest,
     PeeringTokenResponse,
 )
+from model.structs.proxy_status import ProxyStatusAnswer, ProxyStatusList, ProxyStatusQuery, ProxyStatusReport
 from model.structs.queries import (
     IndexedPreparedQueries,
     PreparedQueryExecuteRemoteRequest,
@@ -463,6 +464,8 @@ METHODS: dict[str, Method] = {
         Method("Status.Ping", Empty, Empty),
         Method("Status.RaftStats", Empty, RaftStats),
         Method("Status.Segments", Empty, SegmentAddresses),
+        Method("ProxyStatus.List", ProxyStatusQuery, ProxyStatusList),
+        Method("ProxyStatus.Report", ProxyStatusReport, ProxyStatusAnswer),
         Method("Traffic.Copy", TrafficCopyRequest, TrafficCopy),
         Method("Traffic.Export", TrafficExport, bool),
         Method("Traffic.Metrics", TrafficQuery, TrafficReply),

@@ -110,6 +110,8 @@ class LongPoll(Generic[T]):
         """The index of the latest answer."""
         self._needs_leader = False
         """Whether the last reply was older than the current answer, so that only the leader can settle it."""
+        self._requested_confirmations = self._confirmations = 0
+        """How often `confirm` was called: until now, and when the last successful query began."""
         self._failing_since: float | None = None
         self.on_change: list[Callable[[], None]] = []
         """Called when the answer changes, and when the first query fails."""
@@ -166,6 +168,16 @@ class LongPoll(Generic[T]):
         if self._scope is not None and not self._scope.expired():
             self._scope.reschedule(asyncio.get_running_loop().time())
 
+    def confirm(self) -> None:
+        """Query the leader's state at once: silence does not show that the answer is current."""
+        self._requested_confirmations += 1
+        self.refresh_now()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether the answer has all changes from before the last call of `confirm`."""
+        return self._confirmations == self._requested_confirmations
+
     async def wait(self, version: int, seconds: float | None = None) -> bool:
         """Wait for a later version, or the first failure; return whether there is a later version."""
         if self.version == version and not (version == 0 and self.error is not None):
@@ -220,7 +232,8 @@ class LongPoll(Generic[T]):
             args = msgspec.structs.replace(
                 args, min_query_index=index, max_query_time=args.max_query_time or round(poll_settings.wait * SECOND)
             )
-        if self._needs_leader:
+        confirmations = self._requested_confirmations
+        if self._needs_leader or not self.is_confirmed:
             args = msgspec.structs.replace(args, allow_stale=False, require_consistent=True)
         if index and rest is None and self._subscribe(request, args):
             raise Done
@@ -234,7 +247,7 @@ class LongPoll(Generic[T]):
         self._needs_leader = False
         result = self._take(reply)
         self._accept(await result if inspect.isawaitable(result) else result)
-        self._index = reply_index
+        self._index, self._confirmations = reply_index, confirmations
         if poll_settings.poll:
             return 0, poll_settings.poll * random.uniform(0.9, 1.1)
         # An unchanged reply that came back quickly is from a server that does not block queries.

@@ -86,6 +86,7 @@ from server.membership.attachment_table import AttachmentTable
 from server.membership.pools import GossipPools
 from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
+from server.proxy_statuses import PROXY_KEY, ProxyStatusTable
 from server.query.context import ServerMember
 from server.query.dispatch import MAX_DATACENTERS, dispatch
 from server.query.reader import Reader
@@ -147,6 +148,7 @@ class Server(GossipPools):
         lan = config.lan or PoolOptions()
         self.segments = SegmentPools()
         self.attachments = AttachmentTable(time.monotonic, lan.timing.reap_failed)
+        self.proxy_statuses = ProxyStatusTable(time.monotonic)
         self.agent_streams = AgentStreams(self, self.lan_servers, lan.is_allowed)
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()
@@ -676,6 +678,11 @@ class Server(GossipPools):
     def management_secret(self) -> str:
         """The secret of a management token that servers share through the state; "" without ACLs."""
         return self.fsm.store.metadata.value(MANAGEMENT_SECRET_KEY) if self.acl.enabled else ""
+
+    @property
+    def proxy_key(self) -> bytes | None:
+        """The key with which all servers sign what proxies present; None until a leader has created it."""
+        return self.fsm.store.metadata.value(PROXY_KEY).encode() or None if self.acl.enabled else b""
 
     def set_limits(self, connections: int, call_timeout: float, largest_write: int = 0) -> None:
         """Set limits: connections per address, seconds for calls to other servers, and bytes of a client's write."""

@@ -8,6 +8,7 @@ from agent.cluster.delegate import Delegate
 from agent.cluster.events import Events
 from agent.cluster.namespaces import NamespaceSwitch
 from agent.config.settings import Config
+from agent.proxies.built_in_links import BuiltInLinks
 from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
@@ -113,6 +114,10 @@ class AgentContext(Protocol):
     @property
     def all_proxies(self) -> CombinedProxyRegistry:
         """The registered proxies, and those that run without being registered."""
+
+    @property
+    def built_in_links(self) -> BuiltInLinks:
+        """The connections of its built-in proxies."""
 
     @property
     def xds_server(self) -> XdsServer:

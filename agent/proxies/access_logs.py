@@ -3,7 +3,8 @@
 import importlib
 
 from agent.proxies.xds_requests import read_namespace
-from agent.proxies.xds_server import DeltaXdsStream, XdsServer, strip_port
+from agent.proxies.xds_server import XdsServer
+from agent.proxies.xds_stream import DeltaXdsStream, strip_port
 from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 

@@ -218,6 +218,10 @@ class CatalogProxies:
         """Return whether the catalog's services of a tracked proxy's node have been received."""
         return key in self._proxies and self._nodes[self._proxies[key].node].has_synced
 
+    def list_queries(self) -> list[LongPoll[dict[ScopedID, NodeService]]]:
+        """Return the queries for the registrations."""
+        return [watch.long_poll for watch in self._nodes.values()]
+
     def close(self) -> None:
         """Stop following."""
         self._tasks.cancel()

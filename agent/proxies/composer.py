@@ -6,7 +6,7 @@ which on a client agent may subscribe to a view, or else another composition.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Set
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
@@ -52,6 +52,17 @@ class Source(Protocol):
 
     @property
     def seconds_failing(self) -> float:
+        """See `LongPoll`."""
+
+    @property
+    def follower(self) -> "Follower | None":
+        """The composition that gives its answers, if it is no query."""
+
+    @property
+    def is_confirmed(self) -> bool:
+        """See `LongPoll`."""
+
+    def confirm(self) -> None:
         """See `LongPoll`."""
 
     def refresh_now(self) -> None:
@@ -115,6 +126,7 @@ class Composer:
         self._answers: dict[Token, Results] = {}
         """Those of all common dependencies that have one."""
         self._pending: dict[Follower, None] = {}
+        self._running: Follower | None = None
         self._tasks = Tasks(log)
         self.task: asyncio.Task[None] | None = None
         self._is_stopped = False
@@ -156,11 +168,35 @@ class Composer:
                 follower = next(iter(self._pending))
                 del self._pending[follower]
                 self._stop_waiting(follower)
+                self._running = follower
                 try:
                     await follower.compose()
                 except Exception:
                     log.exception("cannot compose the snapshot of a proxy: proxy=%s", follower.subject)
+                self._running = None
             await checkpoint()
+
+    def is_busy(self, follower: Follower) -> bool:
+        """Return whether a composition, or one that it depends on, has yet to take in some reply."""
+        inner = filter(None, (item.source.follower for item in follower.sources.values()))
+        return any(map(self._has_news, (follower, *inner)))
+
+    def _has_news(self, follower: Follower) -> bool:
+        if follower.changed or follower.missing or follower in self._pending or follower is self._running:
+            return True
+        return any(follower in self.followed[key].followers for key in self._held if key in self.followed)
+
+    def list_queries(self, follower: Follower, visited: set[Follower]) -> Iterator[Source]:
+        """Yield the blocking queries in this datacenter behind a composition, except those of the `visited` ones."""
+        visited.add(follower)
+        for dependency, followed in list(follower.sources.items()):
+            if (inner := followed.source.follower) is not None:
+                yield from self.list_queries(inner, visited) if inner not in visited else ()
+            elif dependency.method and not dependency.poll and self._is_local(dependency):
+                yield followed.source
+
+    def _is_local(self, dependency: Dependency[Any]) -> bool:
+        return getattr(dependency, "datacenter", self._datacenter) == self._datacenter
 
     def await_replies(self, follower: Follower, count: int) -> None:
         """Compose a changed follower once some more replies have arrived, or after a short pause without one."""

@@ -11,17 +11,19 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 
 from agent.proxies.catalog_proxies import CatalogProxies
+from agent.proxies.monitoring.subjects import identify_client
 from agent.proxies.snapshot_handle import ProxySnapshotHandle
-from agent.proxies.snapshot_sources import SnapshotSource
+from agent.proxies.snapshot_sources import ServedProxy, SnapshotSource
 from agent.proxies.snapshots import ProxySnapshots
-from agent.proxies.xds_server import DeltaXdsStream, TokenResolver, XdsServer
+from agent.proxies.xds_server import TokenResolver, XdsServer
+from agent.proxies.xds_stream import DeltaXdsStream
 from eventloop.memory import weakly
 from eventloop.tasks import Tasks
 from mesh import pod_proxies
 from mesh.pod_proxies import Network, PodProxy
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
-from model.errors import AccessDenied, RpcError
+from model.errors import AccessDenied, ACLNotFound, RpcError
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
 from rpc.grpc.server import Call
@@ -48,6 +50,7 @@ class _Pod:
         """Whether its token has been resolved, or rejected."""
         self.authorizer: Authorizer | None = None
         """The permissions of its token; None: it has none."""
+        self._client = identify_client(declared.token, declared.node, declared.label, declared.pod)
         self._declared_at = asyncio.get_running_loop().time()
         self._handle: ProxySnapshotHandle | None = None
         self._last_snapshot: Snapshot | None = None
@@ -103,18 +106,31 @@ class _Pod:
         )
 
     @property
+    def is_refused(self) -> bool:
+        """Whether its token is gone, or may not write its service."""
+        is_decided = self.authorizer is None or self._handle is None or self._latest_snapshot is not None
+        return self.is_checked and is_decided and self.snapshot is None
+
+    @property
     def is_overdue(self) -> bool:
         """Whether the other Pods no longer wait for it."""
         return asyncio.get_running_loop().time() - self._declared_at > START_TIMEOUT
 
     @property
     def undecided(self) -> bool:
-        """Whether its state is still unknown, so that the resources Envoy has for it may still be valid.
+        """Whether the resources that Envoy has for it stay as they are.
 
         A server that has just started lacks the newest tokens and Pods until it has a leader, and without a leader
-        there are no certificates.
+        there are no certificates. A restore may take its token away until it logs in again.
         """
-        return self._latest_snapshot is None and (self.authorizer is None or self._handle is not None)
+        return self.snapshot is None
+
+    def describe(self) -> ServedProxy:
+        """Return what the monitor needs."""
+        refusal = ""
+        if self.is_refused:
+            refusal = ACLNotFound.TEXT if self.authorizer is None else "it may not write the Pod's service"
+        return ServedProxy(self._client, self._key, self._handle, self.authorizer, refusal, self.declared.network)
 
 
 class PodSnapshotSource:
@@ -163,12 +179,12 @@ class PodSnapshotSource:
                 log.warning("refused a proxy: proxy=%s error=%s", pod.declared.label, error.text)
         if pod.is_checked and authorizer is pod.authorizer:
             return False
-        before = pod.snapshot, pod.undecided
+        before = pod.snapshot, pod.is_refused
         pod.authorizer, pod.is_checked = authorizer, True
         is_declared = self._pods.get(pod.declared) is pod  # Others may have been declared meanwhile.
         if is_declared and authorizer is not None:
             pod.track(self._proxy_snapshots, self._catalogued, self._bump_version)
-        return (pod.snapshot, pod.undecided) != before
+        return (pod.snapshot, pod.is_refused) != before
 
     def _select_pods(self) -> dict[str, _Pod]:
         """Return the Pods that Envoy represents, by the labels of their proxies.
@@ -203,6 +219,11 @@ class PodSnapshotSource:
             return None
         self._complete = True
         return available
+
+    def list_proxies(self, client: str, authorizer: Authorizer) -> Mapping[str, ServedProxy]:
+        """See `SnapshotSource`. Of the Pods that claim one ID, those with a token for it come first."""
+        pods = {pod.declared.label: pod for pod in self._pods.values() if pod.is_checked} | self._select_pods()
+        return {label: pod.describe() for label, pod in pods.items()}
 
     def close(self) -> None:
         """See `SnapshotSource`."""
@@ -258,3 +279,4 @@ class PodProxiesStream(DeltaXdsStream):
     async def recheck_token(self) -> None:
         """Resolve the Pods' tokens again."""
         await self._pods.recheck_tokens(self._xds_server.tokens)
+        self.update_links()

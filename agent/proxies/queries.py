@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from agent.proxies.catalog_readers import CatalogReaders, require_whole
-from agent.proxies.composer import Token
+from agent.proxies.composer import Source, Token
 from agent.proxies.key_discovery import KeyDiscovery
 from agent.proxies.node_agents import ListMembers, NodeAgents
 from agent.proxies.plugins.module_store import ModuleStore
@@ -50,7 +50,7 @@ class Queries:
             self._allowed = allowed
         return self._allowed
 
-    def start(self, dependency: Dependency[Any], token: Token) -> LongPoll[Any]:
+    def start(self, dependency: Dependency[Any], token: Token) -> Source:
         """Return a running long poll."""
         caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
         if isinstance(dependency, KeysAddress):
@@ -66,6 +66,8 @@ class Queries:
 
 class _DependencyPoll(LongPoll[Any]):
     """The long poll of a dependency."""
+
+    follower = None
 
     def __init__(self, queries: Queries, caller: Caller, dependency: Dependency[Any], token: Token) -> None:
         settings = PollSettings(poll=dependency.poll, least=dependency.min_interval)

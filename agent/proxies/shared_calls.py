@@ -21,6 +21,7 @@ class CallsSource:
 
     error: Exception | None = None
     seconds_failing = 0.0
+    is_confirmed = True
 
     def __init__(
         self,
@@ -37,20 +38,23 @@ class CallsSource:
         self._last = CallsComposition()
         self._unanswered: Set[Dependency[Any]] = frozenset()
         """The followed dependencies that have never had a reply."""
-        self._follower: Follower | None = Follower(wanted, self._compose, token)
-        composer.compose_soon(self._follower)
+        self.follower: Follower | None = Follower(wanted, self._compose, token)
+        composer.compose_soon(self.follower)
 
     def refresh_now(self) -> None:
         """Do nothing: its queries are sources of their own."""
 
+    def confirm(self) -> None:
+        """Do nothing, for the same reason."""
+
     def close(self) -> None:
         """Stop following."""
-        if self._follower is not None:
-            self._composer.remove(self._follower)
-        self._follower = None
+        if self.follower is not None:
+            self._composer.remove(self.follower)
+        self.follower = None
 
     async def _compose(self) -> None:
-        composer, follower = self._composer, self._follower
+        composer, follower = self._composer, self.follower
         if follower is None:
             return
         if (delay := self._resume_at - asyncio.get_running_loop().time()) > 0.002:
@@ -67,9 +71,9 @@ class CallsSource:
         except BudgetExceeded:
             composition = await asyncio.to_thread(job)
         self._last = composition
-        if self._follower is not None and composition.dependencies is not previous.dependencies:
+        if self.follower is not None and composition.dependencies is not previous.dependencies:
             await self._follow(follower, composition, results)
-        if self._follower is None:
+        if self.follower is None:
             composer.remove(follower)
         elif composition.calls is not None and composition.calls is not self.answer:
             await self._publish(composition.calls)
@@ -78,7 +82,7 @@ class CallsSource:
         composer, dependencies = self._composer, composition.dependencies
         added = dependencies - follower.sources.keys()
         await composer.follow(follower, added)
-        if self._follower is None:
+        if self.follower is None:
             return
         if composition.calls is not None:
             composer.release(follower, dependencies)

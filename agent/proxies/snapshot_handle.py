@@ -8,15 +8,17 @@ from typing import Any, NamedTuple
 
 from agent.proxies.composer import Follower, Results
 from agent.proxies.own_token import OwnToken
+from agent.proxies.states import Access, Registered, Standing, find_standing
 from eventloop.change_counter import ChangeCounter
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.snapshot.calls.shared_parts import SharedCalls
 from mesh.snapshot.compose import Composition, OwnPart, compose
 from mesh.snapshot.dependencies import Dependency
-from mesh.snapshot.draft import Registration
+from mesh.snapshot.draft import PodServices, Registration
 from mesh.snapshot.parts import Snapshot
 from mesh.snapshot.peer_paths import PathHistory
 from model.kinds import GATEWAY_KINDS
+from model.scoped_ids import ScopedID
 from model.structs.catalog import NodeService
 
 THREAD_THRESHOLD = 0.01
@@ -26,11 +28,28 @@ Compose = Callable[[Registration, Mapping[Dependency[Any], Any]], Composition]
 
 
 class StandIn(NamedTuple):
-    """An instance without a proxy, the token for its queries, and the composition of one of its snapshots."""
+    """A registration, the token for its queries, and the composition of a snapshot that no proxy gets as it is.
+
+    That is for an instance without a proxy, or it is a reference (`agent.proxies.monitoring.references`).
+    """
 
     instance: NodeService
     token: str
     compose: Compose
+    pod: PodServices | None = None
+    """For a reference to a Pod's sidecar, all its registrations."""
+    like: ScopedID | None = None
+    """For a reference, the proxy whose surroundings it has, such as exposed checks."""
+    remote_address: str | None = None
+    """For a reference to a proxy of another node, the address of that node."""
+
+
+class Origin(NamedTuple):
+    """The input of a complete composition."""
+
+    registration: Registration
+    token: str
+    results: Results
 
 
 class ProxySnapshotHandle(ChangeCounter):
@@ -54,15 +73,20 @@ class ProxySnapshotHandle(ChangeCounter):
         """The shared parts that its last composition has asked for."""
         self.reader: str | None = None
         """Its token, while that is among the `CatalogReaders`."""
-        self.frozen_calls: Results = {}
-        """While that token is in doubt, the shared parts from before."""
-        self.origin: tuple[Registration, str] | None = None
-        """The registration and the token of the snapshot, if its proxy may outlive that registration."""
-        self.is_deregistered = False
-        self.is_refused = False
-        """Whether it has no certificate because its namespace is gone, or its token there has no permission."""
-        self.is_withdrawn = False
-        """Whether the proxy must give up its last snapshot, because its namespace was deleted."""
+        self.origin: Origin | None = None
+        """What its last snapshot was composed of."""
+        self.registered = Registered.YES
+        self.query_access = Access.GRANTED
+        """That of the token for its queries, as of its last composition."""
+        self.has_lost_namespace = False
+        """Set when its namespace is deleted, until it has a snapshot in another of that name."""
+        self.waiting_since: float | None = None
+        """Since when its next snapshot has lacked a reply, in the time of the event loop."""
+
+    @property
+    def standing(self) -> Standing:
+        """What the agent can do for the proxy, if the proxy's own token is valid."""
+        return find_standing(self.registered, self.query_access, self.has_lost_namespace)
 
     def compose(self, registration: Registration, answers: Mapping[Dependency[Any], Any]) -> Composition:
         """Compose the next snapshot."""
@@ -73,24 +97,25 @@ class ProxySnapshotHandle(ChangeCounter):
     def withdraw(self) -> None:
         """Tell the users to stop serving until there is a new snapshot."""
         self.snapshot = self.origin = self.own_part = None
-        self.is_refused = self.is_withdrawn = True
+        self.has_lost_namespace = True
         self.advance()
-        for callback in self.on_change:
-            callback()
+        self._notify()
 
-    def mark_refused(self) -> None:
-        """Tell the users not to wait for a snapshot."""
-        if not self.is_refused:
-            self.is_refused = True
-            for callback in self.on_change:
-                callback()
+    def set_query_access(self, access: Access) -> None:
+        """Note what the servers say about the token. Users do not wait for a snapshot that it cannot get."""
+        earlier, self.query_access = self.query_access, access
+        if access is Access.REFUSED and earlier is not Access.REFUSED:
+            self._notify()
 
     def update(self, snapshot: Snapshot | None) -> None:
         """Replace the snapshot; None leaves a running proxy as it is."""
         if snapshot == self.snapshot:
             return
-        self.snapshot, self.is_refused, self.is_withdrawn = snapshot, False, False
+        self.snapshot, self.has_lost_namespace = snapshot, False
         self.advance()
+        self._notify()
+
+    def _notify(self) -> None:
         for callback in self.on_change:
             callback()
 

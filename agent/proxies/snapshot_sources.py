@@ -2,10 +2,11 @@
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping
-from typing import ClassVar, Protocol
+from typing import ClassVar, NamedTuple, Protocol
 
 from agent.proxies.snapshot_handle import ProxySnapshotHandle
 from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
+from agent.proxies.states import FEEDS, Feed, Standing
 from mesh import naming
 from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot
@@ -14,6 +15,20 @@ from model.errors import PermissionDenied
 from model.kinds import CONNECT_PROXY
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
+
+_HOPELESS = (Standing.REFUSED, Standing.WITHDRAWN)
+
+
+class ServedProxy(NamedTuple):
+    """One of an Envoy's proxies. `client` is from `identify_client`, `key` that of the agent's registry."""
+
+    client: str
+    key: ScopedID | None = None
+    handle: ProxySnapshotHandle | None = None
+    authorizer: Authorizer | None = None
+    refusal: str = ""
+    """Why its token is refused."""
+    network: Network | None = None
 
 
 class SnapshotSource(Protocol):
@@ -37,6 +52,9 @@ class SnapshotSource(Protocol):
 
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """Return the snapshots that the token allows; None before they are known. Raises RpcError for none."""
+
+    def list_proxies(self, client: str, authorizer: Authorizer) -> Mapping[str, ServedProxy]:
+        """Return the proxies that the Envoy may have, given what recognizes its stream, and the stream's token."""
 
     def close(self) -> None:
         """Release the snapshots."""
@@ -90,12 +108,16 @@ class SingleProxySource:
         """See `SnapshotSource`."""
         snapshot = self._handle.snapshot
         if snapshot is None:
-            return {} if self._handle.is_withdrawn else None
+            return {} if FEEDS[self._handle.standing] is Feed.REMOVAL else None
         access = authorizer, snapshot.namespace, snapshot.service
         if access != self._checked and not self._is_granted(snapshot.service_ref):
             authorizer.within(snapshot.namespace).require("service", "write", snapshot.service)
             self._checked = access
         return {self._label: snapshot}
+
+    def list_proxies(self, client: str, authorizer: Authorizer) -> Mapping[str, ServedProxy]:
+        """See `SnapshotSource`."""
+        return {self._label: ServedProxy(client, self.registered_ids[0], self._handle, authorizer)}
 
 
 class HostSidecarsSource:
@@ -141,9 +163,8 @@ class HostSidecarsSource:
             if handle.snapshot is not None
         }
         # Registrations from files outlive their namespace, and must not hold up those of the others.
-        if not self._complete and not all(
-            handle.snapshot or handle.is_refused for handle, _ in self._sidecars.values()
-        ):
+        handles = (handle for handle, _ in self._sidecars.values())
+        if not self._complete and not all(item.snapshot or item.standing in _HOPELESS for item in handles):
             return None  # A running Envoy would lose its resources for the other sidecars.
         self._complete = True
         allowed, denied = {}, None
@@ -156,6 +177,13 @@ class HostSidecarsSource:
         if denied is not None and not allowed:
             raise denied
         return allowed
+
+    def list_proxies(self, client: str, authorizer: Authorizer) -> Mapping[str, ServedProxy]:
+        """See `SnapshotSource`."""
+        return {
+            naming.service_label(*key): ServedProxy(client, key, handle, authorizer)
+            for key, (handle, _) in self._sidecars.items()
+        }
 
     def close(self) -> None:
         """See `SnapshotSource`."""

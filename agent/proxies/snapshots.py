@@ -1,7 +1,7 @@
 """Keeps the snapshots of this agent's proxies up to date while they have users.
 
 The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on, and `agent.proxies.composer`
-repeats it when their replies change.
+repeats it when their replies change. `agent.proxies.states` says which proxies get a new snapshot.
 """
 
 import asyncio
@@ -22,7 +22,8 @@ from agent.proxies.own_token import OwnToken
 from agent.proxies.queries import Queries
 from agent.proxies.saved_paths import ProxyKey, SavedPaths
 from agent.proxies.shared_calls import CallsSource
-from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn, compose_or_offload
+from agent.proxies.snapshot_handle import Origin, ProxySnapshotHandle, StandIn, compose_or_offload
+from agent.proxies.states import FEEDS, Access, Feed, Registered, Standing, find_standing
 from agent.security.leaf_certificates import LeafCertificates
 from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import Slices
@@ -172,10 +173,13 @@ class ProxySnapshots:
                 self._expire_later(proxy)
 
     @contextlib.contextmanager
-    def track_stand_in(self, stand_in: StandIn, on_change: Callable[[], None]) -> Iterator[ProxySnapshotHandle]:
+    def track_stand_in(
+        self, stand_in: StandIn, on_change: Callable[[], None], reads_http: bool = True
+    ) -> Iterator[ProxySnapshotHandle]:
         """Keep a snapshot fresh that has no other user, for exactly the duration of a `with` block."""
         instance, handle = stand_in.instance, ProxySnapshotHandle(stand_in)
-        proxy = ScopedID(f"{instance.id} (gRPC {uuid.uuid4().hex[:12]})", instance.namespace), True
+        purpose = "gRPC" if stand_in.like is None else "reference"
+        proxy = ScopedID(f"{instance.id} ({purpose} {uuid.uuid4().hex[:12]})", instance.namespace), reads_http
         handle.on_change.append(on_change)
         self._add(proxy, handle)
         try:
@@ -187,6 +191,9 @@ class ProxySnapshots:
         self._handles[proxy] = handle
         handle.peer_paths = self._saved_paths.take(proxy, asyncio.get_running_loop().time())
         handle.follower = Follower(proxy[0], partial(self._compose, proxy))
+        if handle.stand_in is None and not self.is_registered(proxy[0]):
+            handle.registered = Registered.NO
+        handle.waiting_since = asyncio.get_running_loop().time()
         self._by_follower[handle.follower] = handle
         self._namespaces.set_user(proxy[0].namespace, proxy, True)
         self._compose_soon(proxy)
@@ -201,17 +208,29 @@ class ProxySnapshots:
         """Return the intentions that a proxy keeps although the servers now refuse its token, with their reasons."""
         handles = filter(None, map(self._handles.get, ((proxy_id, True), (proxy_id, False))))
         return [
-            f"{dependency} may be outdated: {item.source.error}"
+            f"{dependency} may be outdated: {source.error}"
             for handle in handles
             if handle.follower.token == self._proxies.service_token(proxy_id)
-            for dependency, item in handle.follower.sources.items()
-            if type(dependency) is Intentions and item.source.version and isinstance(item.source.error, AccessDenied)
+            for dependency, source in list_refused_rules(handle.follower)
+            if source.version
         ]
 
     def find_deregistered(self, proxy_id: ScopedID) -> NodeService | None:
         """Return the last registration of a TCP proxy that has kept running without it."""
         handle = self._handles.get((proxy_id, False))
-        return handle.origin[0].service if handle and handle.is_deregistered and handle.origin else None
+        if handle is None or handle.registered is not Registered.EARLIER or handle.origin is None:
+            return None
+        return handle.origin.registration.service
+
+    def is_busy(self, handle: ProxySnapshotHandle) -> bool:
+        """Return whether some reply has not reached a snapshot yet."""
+        return handle.waiting_since is not None or self._composer.is_busy(handle.follower)
+
+    def list_queries(self, handles: Iterable[ProxySnapshotHandle]) -> Iterator[Source]:
+        """Yield the blocking queries in this datacenter that some snapshots depend on; a shared one may repeat."""
+        visited: set[Follower] = set()
+        for handle in handles:
+            yield from self._composer.list_queries(handle.follower, visited)
 
     def _expire_later(self, proxy: ProxyKey) -> None:
         if (expiring := self._expiry_timers.get(proxy)) is not None:
@@ -293,47 +312,81 @@ class ProxySnapshots:
         for proxy in ((proxy_id, True), (proxy_id, False)):
             if (handle := self._handles.get(proxy)) is None:
                 continue
-            was_deregistered, handle.is_deregistered = handle.is_deregistered, not self.is_registered(proxy_id)
-            if was_deregistered and not handle.is_deregistered:  # The ID may now be another service's.
+            if not self.is_registered(proxy_id):
+                can_drain = handle.origin is not None and handle.origin.registration.pod is None
+                handle.registered = Registered.EARLIER if can_drain else Registered.NO  # A Pod loses its rights, too.
+                if proxy in self._expiry_timers:
+                    self._expire_later(proxy)
+            elif handle.registered in (Registered.EARLIER, Registered.NO):  # The ID may now be another service's.
+                handle.registered = Registered.WITHOUT_DEFAULTS
                 handle.origin = handle.own_token = None
                 handle.update(None)
-            elif handle.is_deregistered and proxy in self._expiry_timers:
-                self._expire_later(proxy)
             self._compose_soon(proxy)
 
     def _compose_soon(self, proxy: ProxyKey) -> None:
         self._composer.compose_soon(self._handles[proxy].follower)
 
     async def _compose(self, proxy: ProxyKey) -> None:
-        proxy_id = proxy[0]
-        handle, service = self._handles.get(proxy), self._proxies.services.get(proxy_id)
-        if handle is None:
+        if (handle := self._handles.get(proxy)) is None:
             return
-        if self._namespaces.is_missing(self._namespace_of(proxy_id)):
+        registration, token = self._find_registration(proxy, handle)
+        if handle.registered is not Registered.NO:
+            self._set_token(handle, token)
+        access = Access.REFUSED if _has_lost_token(handle.follower) else self._find_doubt(handle)
+        is_missing = self._namespaces.is_missing(self._namespace_of(proxy[0]))
+        standing = find_standing(handle.registered, access, is_missing)
+        if FEEDS[standing] is Feed.REMOVAL:
             self._withdraw(handle)
-            return
-        if (stand_in := handle.stand_in) is not None:  # Its composition adds the defaults.
-            await self._publish(proxy, handle, self._describe(proxy, EffectiveProxy(stand_in.instance)), stand_in.token)
-        elif handle.is_deregistered and handle.origin is not None:  # It may be draining, and must learn of denials.
-            await self._publish(proxy, handle, *handle.origin)
-        elif service is None or service.kind not in PROXY_KINDS:
+        elif FEEDS[standing] is not Feed.NOTHING and registration is not None:
+            handle.set_query_access(access)
+            await self._publish(proxy, handle, registration, token)
+        elif handle.registered is Registered.NO:
             self._release(handle)
             handle.update(None)
-        elif (effective := self._proxies.find_effective(proxy_id)) is not None:
-            await self._publish(proxy, handle, self._describe(proxy, effective), self._proxies.service_token(proxy_id))
-        elif service.namespace:  # With a refused token, its defaults may never come.
-            token = self._proxies.service_token(proxy_id)
-            identity = Identity(defaults_name(service), namespace=service.namespace)
-            self._set_token(handle, token)
-            await self._composer.follow(handle.follower, (identity,))
-            if not self._withdraw_if_outlived(proxy, handle) and _is_identity_refused(handle, (identity,)):
-                handle.mark_refused()
+        elif standing is Standing.REFUSED:  # Its own queries go on, since the token may get its rights back.
+            handle.set_query_access(access)
+            self._follow_calls(handle, frozenset())
+            own = {item for item in handle.follower.sources if not isinstance(item, SharedCalls)}
+            self._composer.release(handle.follower, own)
+        elif proxy[0].namespace:
+            await self._test_token(proxy, handle)
 
-    def _describe(self, proxy: ProxyKey, effective: EffectiveProxy) -> Registration:
-        (proxy_id, reads_http), service = proxy, effective.service
-        pod = self._find_pod(proxy_id)
+    def _find_registration(self, proxy: ProxyKey, handle: ProxySnapshotHandle) -> tuple[Registration | None, str]:
+        """Return what a snapshot is to be composed of, if anything, and the token; also updates `handle.registered`."""
+        proxy_id = proxy[0]
+        if (stand_in := handle.stand_in) is not None:  # Its composition adds the defaults.
+            surroundings = stand_in.like or proxy_id, proxy[1]
+            return self._describe(
+                surroundings, stand_in.instance, stand_in.pod, stand_in.remote_address
+            ), stand_in.token
+        if not self.is_registered(proxy_id):
+            if handle.registered is Registered.EARLIER and handle.origin is not None:
+                return handle.origin.registration, handle.origin.token
+            handle.registered = Registered.NO
+            return None, ""
+        effective, token = self._proxies.find_effective(proxy_id), self._proxies.service_token(proxy_id)
+        if effective is None:
+            handle.registered = Registered.WITHOUT_DEFAULTS
+            return None, token
+        handle.registered = Registered.YES
+        return self._describe(proxy, effective.service, self._find_pod(proxy_id), self._remote_address(proxy_id)), token
+
+    def _find_doubt(self, handle: ProxySnapshotHandle) -> Access:
+        return Access.IN_DOUBT if handle.reader in self._readers.doubted else Access.GRANTED
+
+    async def _test_token(self, proxy: ProxyKey, handle: ProxySnapshotHandle) -> None:
+        """Ask for the certificate of a proxy without defaults: with a refused token, those may never come."""
+        service = self._proxies.services[proxy[0]]
+        identity = Identity(defaults_name(service), namespace=service.namespace)
+        await self._composer.follow(handle.follower, (identity,))
+        if not self._withdraw_if_outlived(proxy, handle) and _is_identity_refused(handle, (identity,)):
+            handle.set_query_access(Access.REFUSED)
+
+    def _describe(
+        self, proxy: ProxyKey, service: NodeService, pod: PodServices | None, remote_address: str | None
+    ) -> Registration:
+        (proxy_id, reads_http), cluster = proxy, self._cluster
         self._has_seen_namespace |= any(item.namespace for item in (service, *(pod.further if pod else ())))
-        cluster, remote_address = self._cluster, self._remote_address(proxy_id)
         return Registration(
             service,
             cluster.node_address if remote_address is None else remote_address,
@@ -354,11 +407,6 @@ class ProxySnapshots:
     ) -> None:
         """Give a proxy a whole snapshot, or leave it its last one."""
         proxy_id, service, version, follower = proxy[0], registration.service, handle.version, handle.follower
-        self._set_token(handle, token)
-        if _has_lost_token(follower):  # It keeps what it has, as with its own queries.
-            self._follow_calls(handle, frozenset())
-            self._composer.release(follower, {item for item in follower.sources if not isinstance(item, SharedCalls)})
-            return
         follower.changed.clear()
         loop = asyncio.get_running_loop()
         registration = registration._replace(peer_paths=handle.peer_paths.list_keepable(loop.time()))
@@ -381,36 +429,53 @@ class ProxySnapshots:
             answers |= new_answers
         if self._withdraw_if_outlived(proxy, handle):
             return
-        if composition.snapshot is None:
+        if composition.snapshot is None:  # The last snapshot stays valid until the next is complete.
             follower.missing = len(missing)
+            handle.waiting_since = handle.waiting_since or loop.time()
             self._release_overtaken_calls(handle)
             if service.namespace and _is_identity_refused(handle, composition.dependencies):
-                handle.mark_refused()
-            return  # The last snapshot stays valid until the next is complete.
+                handle.set_query_access(Access.REFUSED)
+            await self._publish_new_rules(handle, answers)
+            return
         self._composer.release(follower, composition.dependencies)
         for problem in composition.snapshot.problems:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
-        handle.origin = (registration, token) if registration.pod is None else None  # A Pod ends with its last one.
+        handle.origin, handle.waiting_since = Origin(registration, token, answers), None
         handle.peer_paths.record(composition.peer_paths, loop.time())
         if (deadline := handle.peer_paths.next_deadline) is not None:
             self._composer.compose_later(follower, deadline - loop.time())
         handle.update(composition.snapshot)
 
+    async def _publish_new_rules(self, handle: ProxySnapshotHandle, answers: Results) -> None:
+        """Let new intentions and policies overtake a change that is waiting, such as a route to a distant service."""
+        origin, version = handle.origin, handle.version
+        if origin is None or handle.snapshot is None:
+            return
+        rules = {key: value for key, value in answers.items() if type(key) is Intentions and key in origin.results}
+        if all(value is origin.results[key] for key, value in rules.items()):
+            return
+        results = origin.results | rules
+        composition = await compose_or_offload(handle, origin.registration, results)
+        if composition.snapshot is not None and handle.version == version:
+            handle.origin = origin._replace(results=results)
+            handle.update(composition.snapshot)
+
     def _read(self, handle: ProxySnapshotHandle, dependencies: Iterable[Dependency[Any]]) -> Results:
         """Return a proxy's results. While its token is in doubt, only its own queries bring news, such as denials."""
         results = self._composer.read(handle.follower, dependencies)
-        if handle.reader not in self._readers.doubted:
+        if self._find_doubt(handle) is Access.GRANTED:
             return results
         own = {key: value for key, value in results.items() if handle.follower.sources[key].token is not None}
-        return {key: value for key, value in handle.frozen_calls.items() if key in results} | own
+        earlier = handle.origin.results if handle.origin is not None else {}
+        return {key: value for key, value in earlier.items() if key in results} | own
 
     def _withdraw_if_outlived(self, proxy: ProxyKey, handle: ProxySnapshotHandle) -> bool:
         """Stop a proxy that would start in the successor of a deleted namespace with a token that is gone."""
         if handle.snapshot is not None or proxy[0].namespace not in self._namespaces.deleted:
             return False
         has_outlived = any(isinstance(item.source.error, ACLNotFound) for item in handle.follower.sources.values())
-        if has_outlived and not handle.is_withdrawn:
+        if has_outlived and not handle.has_lost_namespace:
             handle.withdraw()
         return has_outlived
 
@@ -431,7 +496,6 @@ class ProxySnapshots:
         """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
         reader = handle.follower.token if any(item.allowed.reads_catalog for item in calls) else None
         if reader != handle.reader:
-            handle.frozen_calls = {}
             if reader is not None:
                 self._readers.add(reader)
             if handle.reader is not None:
@@ -446,18 +510,15 @@ class ProxySnapshots:
             self._composer.release(handle.follower, sources.keys() - overtaken)
 
     def _check_token(self, token: str) -> None:
-        """Ask the servers again whether a token reads the whole catalog, and freeze what its proxies share."""
+        """Ask the servers again whether a token reads the whole catalog."""
         for handle in self._handles.values():
             for dependency, followed in handle.follower.sources.items() if handle.reader == token else ():
                 if type(dependency) is IntentionUpstreams:
                     followed.source.refresh_now()
-                elif followed.token is None and followed.source.version:
-                    handle.frozen_calls[dependency] = followed.source.answer
 
     def _resume_token(self, token: str) -> None:
         for handle in self._handles.values():
             if handle.reader == token:
-                handle.frozen_calls = {}
                 self._composer.compose_soon(handle.follower)
 
     def _choose_token(self, dependency: Dependency[Any], follower: Follower) -> Token:
@@ -483,11 +544,20 @@ class ProxySnapshots:
             if handle is not None and isinstance(snapshot := handle.snapshot, TransparentSnapshot):
                 is_settled = not follower.changed and handle.reader not in self._readers.doubted
                 if snapshot.calls is previous and wanted in handle.calls and is_settled:
+                    if handle.origin is not None:
+                        handle.origin.results[wanted] = calls
                     handle.update(msgspec.structs.replace(snapshot, calls=calls))
                 elif not calls.summary.questions:
                     self._composer.compose_soon(follower)
             if slices.is_over:
                 await slices.pause()
+
+
+def list_refused_rules(follower: Follower) -> Iterator[tuple[Dependency[Any], Source]]:
+    """Yield the queries for intentions and policies that the servers refuse."""
+    for dependency, followed in follower.sources.items():
+        if type(dependency) is Intentions and isinstance(followed.source.error, AccessDenied):
+            yield dependency, followed.source
 
 
 def _has_lost_token(follower: Follower) -> bool:

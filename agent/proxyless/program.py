@@ -6,13 +6,16 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Protocol
 
-from agent.proxies.snapshot_handle import Compose, StandIn
+from agent.proxies.snapshot_handle import Compose, ProxySnapshotHandle, StandIn
 from agent.proxies.snapshots import ProxySnapshots
+from agent.proxies.states import FEEDS, Feed
 from agent.proxyless.listeners import ListenerKey, ListenerPlan, plan_listener
 from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
+from mesh.envoy.retention.excess import ListenerRules, describe_rules
 from mesh.proxyless.bootstrap import SERVER_PREFIX
+from mesh.proxyless.compose import with_listener
 from mesh.proxyless.resources import ListenerResources, ResourceKey
 from mesh.proxyless.targets import close_target
 from mesh.services.native import CALLS_FAIL, DENIES_ALL
@@ -26,6 +29,7 @@ MAX_TARGETS, MAX_SERVERS = 256, 64
 """Per program. They count apart, so that no target costs a server its rules."""
 MAX_PROBLEMS = 20
 """Per listener."""
+OUTDATED = "its rules are outdated, and admit a call that is now denied"
 
 
 class ProgramStream(Protocol):
@@ -33,6 +37,12 @@ class ProgramStream(Protocol):
 
     rejections: dict[ResourceKey, str]
     is_over_limit: bool
+    owing_since: float | None
+    """Since when the library has owed an acknowledgement, in the time of the event loop."""
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether the library has answered all changes."""
 
     def wake(self) -> None:
         """Send what has changed."""
@@ -50,6 +60,8 @@ class WatchedListener:
         self.label = place if place.isprintable() else ascii(place)
         self.streams: set[ProgramStream] = set()
         self.resources: ListenerResources | None = None
+        self.rules: ListenerRules = {}
+        """Those of a server's `resources`."""
         self.port: int | None = None
         self.called = ""
         """The label of a target's service."""
@@ -86,6 +98,13 @@ class GrpcProgram:
         self.streams: set[ProgramStream] = set()
         self.listeners: dict[ListenerKey, WatchedListener] = {}
         self.problem_changes = ChangeCounter()
+        self.handles: set[ProxySnapshotHandle] = set()
+        self.acknowledged_rules: ListenerRules | None = None
+        """Those of its servers, when its libraries had last answered everything."""
+        self.on_acknowledged: Callable[[], None] = lambda: None
+        self._closed_ports = frozenset[int]()
+        self._translations = 0
+        """The number of snapshots that are being translated."""
         self._followers: set[asyncio.Event] = set()
         self._tasks = Tasks(log)
 
@@ -93,8 +112,34 @@ class GrpcProgram:
         """Compose all snapshots for a registration, which the token may write."""
         if instance is not self.instance:
             self.instance = instance
-            for changed in self._followers:
-                changed.set()
+            self._wake_followers()
+
+    def _wake_followers(self) -> None:
+        for changed in self._followers:
+            changed.set()
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether its libraries have answered everything that was composed for them."""
+        is_composing = self._translations or any(changed.is_set() for changed in self._followers)
+        return not is_composing and all(stream.is_delivered for stream in self.streams)
+
+    def note_answer(self) -> None:
+        """Note that a library has answered."""
+        if all(stream.is_delivered for stream in self.streams):
+            servers = [item for item in self.listeners.values() if item.is_server]
+            if all(item.resources is not None for item in servers):
+                self.acknowledged_rules = {name: rules for item in servers for name, rules in item.rules.items()}
+                self.on_acknowledged()
+
+    def close_servers(self, ports: frozenset[int]) -> None:
+        """Let the servers at exactly these ports deny all calls."""
+        self._closed_ports = ports
+        for key, listener in self.listeners.items():
+            if listener.port in ports:
+                listener.rules = {}
+                self._publish(listener, plan_listener(key, self._domains).close(OUTDATED))
+        self._wake_followers()
 
     async def follow(self, compose: Compose, use: Callable[[Snapshot | None], Awaitable[None]]) -> None:
         """Call `use` with each snapshot, or with None once its namespace is deleted, until cancelled."""
@@ -112,7 +157,9 @@ class GrpcProgram:
                     current.close()
                     stand_in = StandIn(instance, self.token, compose)
                     handle = current.enter_context(self._snapshots.track_stand_in(stand_in, changed.set))
-                if handle is not None and handle.is_withdrawn:
+                    self.handles.add(handle)
+                    current.callback(self.handles.remove, handle)
+                if handle is not None and FEEDS[handle.standing] is Feed.REMOVAL:
                     current.close()  # A successor of the namespace inherits no programs.
                     handle = None
                     await use(None)
@@ -155,8 +202,18 @@ class GrpcProgram:
 
         async def translate(snapshot: Snapshot | None) -> None:
             listener.called = snapshot.listeners[0].upstream if snapshot and snapshot.listeners else ""
-            async with self._translating:  # Thousands of rules or endpoints take too long for the event loop.
-                self._publish(listener, await asyncio.to_thread(_translate, plan, snapshot))
+            self._translations += 1
+            try:
+                async with self._translating:  # Thousands of rules or endpoints take too long for the event loop.
+                    resources = await asyncio.to_thread(_translate, plan, snapshot)
+            finally:
+                self._translations -= 1
+            listener.rules = {}
+            if plan.port in self._closed_ports:
+                resources = plan.close(OUTDATED)
+            elif plan.port is not None and snapshot is not None:
+                listener.rules = describe_rules(with_listener(plan.port, snapshot))
+            self._publish(listener, resources)
 
         await self.follow(plan.compose, translate)
 

@@ -9,7 +9,11 @@ from functools import partial
 
 import msgspec
 
-from agent.proxies.xds_server import TOKEN_CHECK_INTERVAL, WITHDRAWAL_TIME, XdsServer
+from agent.proxies.monitoring import subjects
+from agent.proxies.monitoring.records import ProxyRecord
+from agent.proxies.xds_server import TOKEN_CHECK_INTERVAL, XdsServer
+from agent.proxies.xds_stream import WITHDRAWAL_TIME
+from agent.proxyless.links import ClosingStream, ProgramLink
 from agent.proxyless.program import GrpcProgram
 from agent.proxyless.reports import report_program
 from agent.proxyless.streams import CredentialsStream, DiscoveryStream
@@ -40,6 +44,10 @@ class _Admission:
     authorizer: Authorizer
     key: ScopedID
     host: str
+    client: str
+    link: ProgramLink
+    record: ProxyRecord | None = None
+    """None until its instance is known."""
     stack: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     refused_at: float | None = None
 
@@ -66,6 +74,7 @@ class GrpcPrograms:
         if len(admission.program.streams) > MAX_STREAMS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
         self._admissions[key] = admission
+        self._update_record(admission)
         kind = DiscoveryStream if method == DISCOVERY_METHOD else CredentialsStream
         return kind(admission.program, call, partial(self._forget_unused, key))
 
@@ -76,7 +85,9 @@ class GrpcPrograms:
         if sum(item.host == host for item in self._admissions.values()) >= MAX_PROGRAMS_PER_ADDRESS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"an address has at most {MAX_PROGRAMS_PER_ADDRESS} programs")
         program = GrpcProgram(self._xds_server.snapshots, call.token, self._domains, self._translating)
-        admission = _Admission(program, subject, authorizer, ScopedID(subject.id, subject.namespace), host)
+        client = subjects.identify_client(call.token, call.metadata[SUBJECT_HEADER])
+        key = ScopedID(subject.id, subject.namespace)
+        admission = _Admission(program, subject, authorizer, key, host, client, ProgramLink(program))
         if subject.pod:
             admission.key = admission.stack.enter_context(
                 self._xds_server.catalogued.track(
@@ -105,6 +116,25 @@ class GrpcPrograms:
         for admission in self._admissions.values():
             if admission.key == key and (instance := self._find_instance(admission)) is not None:
                 admission.program.set_instance(instance)
+                self._update_record(admission)
+
+    def _update_record(self, admission: _Admission) -> None:
+        """Tell the monitor about a program's registration, once that is known."""
+        monitor = self._xds_server.monitor
+        subject = monitor.find_subject(admission.key) if self._find_instance(admission) is not None else None
+        if subject is None:
+            return
+        if admission.record is not None:
+            monitor.set_subject(admission.record, subject)
+            return
+        plane = subjects.DataPlane(subjects.PlaneKind.GRPC)
+        record = admission.record = monitor.attach(admission.client, "", subject, plane, admission.link, admission.key)
+        admission.program.on_acknowledged = partial(monitor.note_new_rules, record)
+        admission.stack.callback(monitor.detach, record, admission.link)
+
+    def open_closing_stream(self, call: Call, record: ProxyRecord, error: CallError) -> Handler:
+        """Handle the xDS stream of a refused program that has servers to close."""
+        return ClosingStream(call, self._xds_server.monitor, record, error)
 
     def _check(self, admission: _Admission, authorizer: Authorizer) -> None:
         """Apply a token's current permissions. Raises PermissionDenied."""
@@ -140,6 +170,7 @@ class GrpcPrograms:
         if may_wait and tracker and instance and await tracker.confirm_deletion(instance.namespace):
             return
         log.warning("refused a gRPC program: instance=%r error=%s", admission.subject.id[:256], error.text)
+        admission.link.refusal = error.text
         for stream in list(admission.program.streams):
             stream.refuse(error)
             await checkpoint()

@@ -10,11 +10,12 @@ import msgspec
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf.message import DecodeError
 
-from agent.proxies.xds_server import refusal_code
+from agent.proxies.xds_stream import refusal_code
 from agent.proxyless.listeners import ListenerKey
 from agent.proxyless.program import GrpcProgram, WatchedListener
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
+from mesh.envoy.messages import Message
 from mesh.identity.certificates import to_pkcs8
 from mesh.proxyless.bootstrap import MAX_REQUEST_BYTES, PEERS, ProgramCredentials
 from mesh.proxyless.compose import compose_credentials
@@ -31,6 +32,19 @@ MAX_NAMES, MAX_NAME = 4096, 1024
 MAX_SHOWN_PROBLEMS = 200
 
 
+def decode_request(message: bytes) -> Message:
+    """Return a `DiscoveryRequest`. Raises CallError."""
+    if len(message) > MAX_REQUEST_BYTES:
+        raise CallError(Code.RESOURCE_EXHAUSTED, f"a request must not exceed {MAX_REQUEST_BYTES} bytes")
+    try:
+        request = discovery_pb2.DiscoveryRequest.FromString(message)
+    except DecodeError:
+        raise CallError(Code.INVALID_ARGUMENT, "not a DiscoveryRequest") from None
+    if len(names := request.resource_names) > MAX_NAMES or any(len(name) > MAX_NAME for name in names):
+        raise CallError(Code.RESOURCE_EXHAUSTED, f"resource_names: at most {MAX_NAMES}, of {MAX_NAME} characters")
+    return request
+
+
 class _ProgramHandler:
     """A `rpc.grpc.server.Handler`, and an `agent.proxyless.program.ProgramStream`."""
 
@@ -38,10 +52,15 @@ class _ProgramHandler:
         self._program, self._call, self._on_close = program, call, on_close
         self.rejections: dict[ResourceKey, str] = {}
         self.is_over_limit = False
+        self.owing_since: float | None = None
         self._is_due = asyncio.Event()
         self._tasks = Tasks(log)
         self._tasks.run("serving a gRPC program", self._serve())
         program.streams.add(self)
+
+    @property
+    def is_delivered(self) -> bool:
+        return True
 
     def wake(self) -> None:
         self._is_due.set()
@@ -83,20 +102,19 @@ class DiscoveryStream(_ProgramHandler):
         self._process: ListenerKey | None = None
         self._watched: dict[ListenerKey, WatchedListener] = {}
 
+    @property
+    def is_delivered(self) -> bool:
+        """See `ProgramStream`."""
+        return self._world.is_acknowledged and not self._is_due.is_set()
+
     def on_message(self, message: bytes) -> None:
         """Handle a request."""
-        if len(message) > MAX_REQUEST_BYTES:
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"a request must not exceed {MAX_REQUEST_BYTES} bytes")
-        try:
-            request = discovery_pb2.DiscoveryRequest.FromString(message)
-        except DecodeError:
-            raise CallError(Code.INVALID_ARGUMENT, "not a DiscoveryRequest") from None
-        if len(names := request.resource_names) > MAX_NAMES or any(len(name) > MAX_NAME for name in names):
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"resource_names: at most {MAX_NAMES}, of {MAX_NAME} characters")
+        request = decode_request(message)
         if self._process is None:
             peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
             self._process = ListenerKey("", peers, request.node.user_agent_name)
         self._world.receive(request)
+        self.owing_since = None
         self.wake()
 
     async def _send_changes(self) -> None:
@@ -110,11 +128,13 @@ class DiscoveryStream(_ProgramHandler):
                 self._watched[key] = listener
         for response in list(self._world.responses({key.name: x.resources for key, x in self._watched.items()})):
             self._call.send(response)
+            self.owing_since = self.owing_since or asyncio.get_running_loop().time()
             await self._call.drain()
         state = self._world.rejections, len(self._watched) < len(keys)
         if state != (self.rejections, self.is_over_limit):
             self.rejections, self.is_over_limit = state
             self._program.problem_changes.advance()
+        self._program.note_answer()
 
     def on_close(self) -> None:
         """Release the listeners."""

@@ -106,6 +106,10 @@ class CentralDefaults:
         long_poll.start()
         return long_poll
 
+    def list_queries(self) -> list[LongPoll[None]]:
+        """Return the queries for the defaults."""
+        return [long_poll for _, long_poll in self._long_polls.values()]
+
     def refresh(self) -> None:
         """Repeat all queries after a change of tokens or permissions."""
         for _, long_poll in self._long_polls.values():

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from agent.cluster.delegate import Delegate
-from agent.proxies.xds_server import DeltaXdsStream, XdsServer
+from agent.proxies.xds_server import XdsServer
+from agent.proxies.xds_stream import DeltaXdsStream
 from agent.traffic.collector import TrafficCollector
 from eventloop.fairness import Slices
 from gossip.consul import parse_server

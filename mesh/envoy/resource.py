@@ -4,6 +4,8 @@ from collections.abc import Collection, Iterator, Mapping, Set
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from model.codec.protobuf import begin_field
+
 if TYPE_CHECKING:
     from mesh.envoy.retention.admissions import ListenerLayout
 
@@ -16,6 +18,8 @@ LISTENER = _PREFIX + "config.listener.v3.Listener"
 ROUTES = _PREFIX + "config.route.v3.RouteConfiguration"
 FILTER = _PREFIX + "config.core.v3.TypedExtensionConfig"
 """The configuration of a filter, separate from its listener: changing it closes no connections."""
+LEAF = "leaf"
+"""The name of the secret with a proxy's own certificate."""
 
 ORDER = (CLUSTER, ENDPOINTS, SECRET, LISTENER, FILTER, ROUTES)
 """Additions are sent in this order, so that every referenced resource exists; removals in the reverse."""
@@ -126,6 +130,13 @@ def with_resources(resources: Mapping[str, Resource], more: Mapping[str, Resourc
     if not more:
         return resources
     return Layers({**resources.own, **more}, resources.shared) if type(resources) is Layers else {**resources, **more}
+
+
+def with_version(resource: Resource, version: str) -> Resource:
+    """Return a resource with another version; its encoding must begin with that field."""
+    earlier = begin_field(1, resource.version.encode(), 0)
+    encoded = begin_field(1, version.encode(), 0) + resource.encoded.removeprefix(earlier)
+    return resource._replace(version=version, encoded=encoded)
 
 
 def changed_names(old: Mapping[str, Resource], new: Mapping[str, Resource]) -> Set[str]:

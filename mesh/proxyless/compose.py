@@ -3,7 +3,8 @@
 Each server and each target has a snapshot of its own, so a target that waits for a reply holds up no denial.
 """
 
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,10 +18,10 @@ from mesh.services.native import CALLS_FAIL, GRPC_NATIVE, UNREADABLE, is_grpc_pr
 from mesh.snapshot.authorization import for_port
 from mesh.snapshot.calls.finish import finish_calls
 from mesh.snapshot.compose import Composition
-from mesh.snapshot.dependencies import Defaults, Endpoints, Identity, PeerRoots, Roots
+from mesh.snapshot.dependencies import Defaults, Dependency, Endpoints, Identity, PeerRoots, Roots
 from mesh.snapshot.draft import Draft, Registration, Results, Unavailable
 from mesh.snapshot.inbound import compose_own_authorization, tls_mode
-from mesh.snapshot.parts import Leaf, Listener, RouteTable, Snapshot, TrustBundle
+from mesh.snapshot.parts import FilterChain, HttpProxy, Leaf, Listener, RouteTable, Snapshot, TrustBundle
 from mesh.snapshot.upstreams import Upstreams
 from model.errors import AccessDenied, classify
 from model.kinds import CONNECT_PROXY
@@ -67,6 +68,24 @@ def compose_server(port: int, registration: Registration, results: Results) -> C
     for domain in authorization.federated:
         draft.add_problem(f"callers from {domain} are refused, as gRPC cannot limit a CA to its own trust domain")
     return _finish(draft)
+
+
+def compose_servers(ports: Sequence[int], registration: Registration, results: Results) -> Composition:
+    """Compose the rules of several servers as one snapshot, each as by `with_listener`."""
+    compositions = [compose_server(port, registration, results) for port in ports]
+    dependencies = frozenset[Dependency[Any]]().union(*(item.dependencies for item in compositions))
+    snapshots = [with_listener(port, x.snapshot) for port, x in zip(ports, compositions, strict=True) if x.snapshot]
+    if not snapshots or len(snapshots) < len(ports):
+        return Composition(None, dependencies)
+    listeners = tuple(listener for item in snapshots for listener in item.listeners)
+    routes = tuple(table for item in snapshots for table in item.routes)
+    return Composition(replace(snapshots[0], listeners=listeners, routes=routes), dependencies)
+
+
+def with_listener(port: int, server: Snapshot) -> Snapshot:
+    """Return a server's snapshot with a listener that has a chain for each table, to compare it like a proxy's."""
+    chains = tuple(FilterChain(HttpProxy(table.name), table.name) for table in server.routes)
+    return replace(server, listeners=(Listener(str(port), "", port, "inbound", chains),))
 
 
 def compose_target(target: DialedTarget, registration: Registration, results: Results) -> Composition:

@@ -48,6 +48,11 @@ class WorldStream:
         return self._interests[LISTENER].names
 
     @property
+    def is_acknowledged(self) -> bool:
+        """Whether the client has answered the last response."""
+        return self._acknowledged == self._version
+
+    @property
     def rejections(self) -> dict[ResourceKey, str]:
         """The client's reasons for the current resources that it has rejected."""
         return {(kind, name): x[1] for kind, item in self._interests.items() for name, x in item.rejected.items()}

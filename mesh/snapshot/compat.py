@@ -32,6 +32,8 @@ from model.kinds import CONNECT_PROXY
 
 CHECKS_NAMESPACES = "checks-namespaces"
 """The query parameter by which a proxy states that it checks the namespaces of its callers, and workload policies."""
+CLOSED_PORTS, CLOSE_PORTS_HEADER = "closed-ports", "X-Lictor-Close-Ports"
+"""The inbound ports that a proxy keeps closed for its outdated rules: as it says in a query, and as it is told."""
 OLDER_PROXIES_QUERY = "lictor:older-proxies"
 """The gossip query to which an agent responds with the IDs of its proxies that do not, one a line."""
 

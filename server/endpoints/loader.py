@@ -25,6 +25,7 @@ _MODULES = {
         "discovery_chain",
         "federation_states",
         "intentions",
+        "proxy_statuses",
         "spiffe",
         "topology",
         "upstreams",

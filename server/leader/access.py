@@ -21,6 +21,7 @@ from model.structs.acl import (
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.acl.resolver import FORMER_SECRET_KEY, MANAGEMENT_SECRET_KEY
+from server.proxy_statuses import PROXY_KEY
 from server.query.context import Context
 from server.query.writes import propose
 
@@ -38,6 +39,9 @@ async def create_builtins(context: Context) -> None:
     if not settings.enabled:
         return
     await _replace_management_secret(context)
+    if context.connect_enabled and not context.fsm.store.metadata.value(PROXY_KEY):
+        entry = SystemMetadataEntry(key=PROXY_KEY, value=context.uuid())
+        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
     if context.acl.is_secondary:
         return  # Policies and tokens come from the primary datacenter.
     acl = context.fsm.store.acl

@@ -25,6 +25,7 @@ from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
 from server.leader.namespace_replication import NamespaceReplication
 from server.leader.peers import PeerStreams
+from server.leader.proxy_watch import ProxyWatch
 from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
 from server.leader.secondary_ca import SecondaryCa
@@ -65,6 +66,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "keys of JWT-SVIDs": JwtKeyMaintenance,
     "bundles of trust domains": BundleRefresh,
     "binding of gateways": GatewayController,
+    "watch of proxies": ProxyWatch,
     "checks of sessions": SessionChecks,
     "streams with peers": PeerStreams,
     "federation states": FederationStateReplication,
@@ -108,6 +110,7 @@ class LeaderLoop:
         if is_leader:
             log.info("cluster leadership acquired")
             self._events = asyncio.Queue()
+            self._context.proxy_statuses.clear()
             self._context.attachments.on_change = self._events.put_nowait
             self._established, self._attempted = asyncio.Event(), asyncio.Event()
             self._task = self._tasks.keep("the leader's loop", self._run)

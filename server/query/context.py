@@ -24,6 +24,7 @@ from server.fsm import Fsm
 from server.membership.attachment_table import AttachmentTable
 from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
+from server.proxy_statuses import ProxyStatusTable
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
 from server.traffic import TrafficKeeper
@@ -283,6 +284,10 @@ class Context(Protocol):
     @property
     def attachments(self) -> AttachmentTable:
         """The agents without gossip; filled while this server leads."""
+
+    @property
+    def proxy_statuses(self) -> ProxyStatusTable:
+        """The agents' reports on their proxies; filled while this server leads."""
 
     @property
     def management_secret(self) -> str:

@@ -125,6 +125,21 @@ class DeltaStream:
         return listeners.was_sent and clusters.was_sent and not (self._is_resuming or self._is_idle)
 
     @property
+    def is_delivered(self) -> bool:
+        """Whether Envoy has answered all changes. Unlike with `is_settled`, it may still have unused clusters."""
+        for kind, state in self._subscriptions.items():
+            if state.pending_nonce or state.earlier_responses or (state.outdated and self._outdated_names(kind)):
+                return False
+        listeners = self._subscriptions[LISTENER]
+        has_removals = any(not self._is_undecided(name) for name in listeners.obsolete)
+        return listeners.is_known and not has_removals and not any(self._revocations.values())
+
+    @property
+    def has_waiting_denial(self) -> bool:
+        """Whether a change that takes a right away waits for others: call `hurry_denials` if that lasts."""
+        return any(revocations and revocations.list_waiting() for revocations in self._revocations.values())
+
+    @property
     def has_rejections(self) -> bool:
         """Whether Envoy rejects something: call `retry` every few seconds, whatever else happens."""
         return self._has_ever_rejected and any(map(_REJECTED, self._subscriptions.values()))
@@ -144,6 +159,26 @@ class DeltaStream:
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and self.has_sent(listener)
 
+    def list_held_listeners(self) -> dict[str, str]:
+        """Return the versions of the listeners that Envoy may have, including those whose removal is unanswered."""
+        state, revocations = self._subscriptions[LISTENER], self._revocations[LISTENER]
+        held = {name: state.version(name) or "" for name in state.list_present() - revocations.removed}
+        return held | {name: _UNKNOWN for name in revocations.list_removals() if name not in held}
+
+    def list_rejected(self, kind: str) -> Collection[str]:
+        """Return the resources of a kind that may have caused its last rejection, which usually names them."""
+        state = self._subscriptions[kind]
+        return [name for name in state.rejected if name in state.problem] or state.rejected
+
+    def list_closed(self) -> tuple[Set[str], Set[str]]:
+        """Return the listeners that were removed, and the route tables that were emptied, as Envoy rejects them."""
+        listeners, tables = self._revocations[LISTENER], self._revocations[ROUTES]
+        rejected_listeners, rejected_tables = (
+            self._subscriptions[LISTENER].rejected,
+            self._subscriptions[ROUTES].rejected,
+        )
+        return listeners.removed & rejected_listeners, tables.replaced & rejected_tables
+
     def may_hide_listener(self, name: str) -> bool:
         """Return whether Envoy may have a listener from an earlier stream, of which it has presented no version."""
         state = self._subscriptions[LISTENER]
@@ -155,12 +190,18 @@ class DeltaStream:
 
     def rejects_listener(self, name: str) -> bool:
         """Return whether a listener may have caused the last rejection, which usually names it."""
-        state = self._subscriptions[LISTENER]
-        return name in state.rejected and (name in state.problem or not any(x in state.problem for x in state.rejected))
+        return name in self._subscriptions[LISTENER].rejected and name in self.list_rejected(LISTENER)
 
-    def announce_revocation(self, kind: str, name: str, substitute: Substitute = no_substitute) -> None:
+    def announce_revocation(
+        self, kind: str, name: str, substitute: Substitute = no_substitute, *, is_urgent: bool
+    ) -> None:
         """Note that a listener or a route table of the next target may admit less than the version that Envoy has."""
-        self._revocations[kind].announce(name, substitute)
+        self._revocations[kind].announce(name, substitute, is_urgent)
+
+    def hurry_denials(self) -> None:
+        """Send what takes a right away before the changes that it is waiting for."""
+        for revocations in self._revocations.values():
+            revocations.hurry()
 
     def set_target(self, target: Resources, undecided: Callable[[str], bool] = is_never_undecided) -> None:
         """Set the resources that Envoy is to have from now on.
@@ -271,9 +312,12 @@ class DeltaStream:
         if self._is_resuming:
             self._is_resuming = self._lacks_endpoints(self._target)
         result: list[Response] = []
-        for kind, revocations in self._revocations.items():
+        for kind in (ROUTES, LISTENER):  # A denied stream could otherwise begin on a new chain, with the old routes.
+            revocations = self._revocations[kind]
             if revocations and not self._subscriptions[kind].pending_nonce and (name := revocations.find_due()):
                 result.append(self._respond_alone(kind, name))
+            if revocations and revocations.find_due():
+                break
         for kind, state in self._subscriptions.items():
             has_work = state.outdated or state.pending or state.obsolete or (state.is_wildcard and not state.was_sent)
             if not (has_work and state.is_active):

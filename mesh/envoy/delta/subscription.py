@@ -201,6 +201,8 @@ class Subscription:
             names, self.pending_nonce, self._sent_names, self.earlier_responses = self._sent_names, "", (), ()
         else:
             names = dict(self.earlier_responses).get(nonce, ())
+            if self.earlier_responses and self.earlier_responses[-1][0] == nonce:  # Envoy answers in order.
+                self.earlier_responses = ()
         if problem is not None:
             self.problem = problem or "rejected without a reason"
             self.set_rejected(self.rejected.union(names))

@@ -243,6 +243,30 @@ def _list_route_access(table: RouteTable) -> tuple[RouteAccess, ...]:
     )
 
 
+def find_allowed(chains: Iterable[tuple[str, Admission]], layout: ListenerLayout) -> tuple[dict[str, Admission], bool]:
+    """Return the chains whose connections are all still allowed, with the admissions of their successors.
+
+    Also returns whether any other may have connections that must end.
+    """
+    by_name, by_purpose = dict(layout.chains), dict[str, list[Admission]]()
+    for admission in by_name.values():
+        for purpose in admission.purposes:
+            by_purpose.setdefault(purpose, []).append(admission)
+    allowed, has_revoked = {}, False
+    for chain, admission in chains:
+        if by_name.get(chain) == admission:
+            allowed[chain] = admission
+            continue
+        others = filter(None, map(by_purpose.get, (*admission.purposes, *admission.fallbacks)))
+        successors = [by_name[chain]] if chain in by_name else next(others, [])
+        admitting = [item for item in successors if admits_all(admission, item)]
+        if admitting:
+            allowed[chain] = min(admitting, key=lambda item: item.is_http != admission.is_http)
+        elif not admission.is_delegated:
+            has_revoked = True
+    return allowed, has_revoked
+
+
 def admits_all(earlier: Admission, later: Admission) -> bool:
     """Return whether every call that one chain has admitted would certainly pass another."""
     if earlier == later:

@@ -15,8 +15,9 @@ from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
 from mesh.envoy.retention.admissions import ListenerLayout
 from mesh.envoy.retention.chains import handover_resource
+from mesh.envoy.retention.excess import ListenerRules, describe_opaque, is_opaque
 from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
-from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, has_state
+from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, flatten_layout, has_state, is_signed
 from mesh.envoy.retention.table_marks import find_marked, mark_table
 from mesh.envoy.retention.transitions import (
     Transition,
@@ -26,6 +27,7 @@ from mesh.envoy.retention.transitions import (
     move_listener,
     renew_chains,
 )
+from mesh.signatures import Signer
 from mesh.traffic.observations import REPORT_INTERVAL
 
 LONG_DRAIN = 600.0
@@ -34,6 +36,7 @@ UNUSED_AFTER = 60.0
 """Seconds of Envoy's reports without an open connection, after which a retired chain is removed."""
 MIN_CHAINS, MIN_BYTES = 32, 512 << 10
 """The room of a listener for retired chains; a large one has room for twice its current ones."""
+_NO_LAYOUTS: Mapping[str, ListenerLayout] = {}
 _UNUSED_EPOCH = 1 << 33
 """Above those that are counted up from 0, or from a checksum."""
 
@@ -54,10 +57,15 @@ class _Usage:
 class _Listener:
     """The history of one listener."""
 
-    __slots__ = ("accepted", "added_at", "is_restored", "resource", "state", "substitute", "transition", "usage")
+    __slots__ = (
+        *("accepted", "added_at", "is_restored", "is_signed", "resource", "state", "substitute", "transition"),
+        "usage",
+    )
 
     def __init__(self, state: ListenerState, is_restored: bool = False) -> None:
         self.state, self.is_restored = state, is_restored
+        self.is_signed = True
+        """False if its state is from a version that Envoy may have made up."""
         self.accepted: ListenerState | None = None
         """The last state that Envoy is known to have accepted."""
         self.substitute: ListenerState | None = None
@@ -87,7 +95,7 @@ class _Listener:
     def apply(self, transition: Transition, now: float) -> None:
         """Replace the state by that of a transition."""
         self.set_state(transition.state, now)
-        self.transition = transition
+        self.transition, self.is_signed = transition, True
         for name in transition.removed:
             self.added_at.pop(name, None)
         self.added_at.update(dict.fromkeys(transition.added, now))
@@ -134,12 +142,19 @@ class _Listener:
         layout = self.state.layout
         return [layout.name_for_envoy(table) for table in list_changed_tables(self.accepted.layout, layout)]
 
-    def encode_substitute(self, name: str, epoch: int) -> Resource | None:
+    def encode_substitute(self, name: str, epoch: int, key: bytes | None) -> Resource | None:
         """Return what Envoy may have while it rejects this state, if anything."""
         if self.accepted is None:
             return None
         self.substitute = renew_chains(self.accepted, self.state, epoch)
-        return None if self.substitute is None else Room().encode(name, self.substitute)
+        return None if self.substitute is None else Room(key).encode(name, self.substitute)
+
+    def describe_held(self, is_accepted: bool) -> ListenerLayout:
+        """Return the chains that Envoy may have; until the state `is_accepted`, also those of the one before."""
+        layout = flatten_layout(self.state)
+        if is_accepted or self.accepted is None or self.accepted is self.state:
+            return layout
+        return msgspec.structs.replace(layout, chains=(*layout.chains, *list_chains(self.accepted)))
 
     def return_to_substitute(self, now: float) -> bool:
         """Let the next transition begin at the substitute, and so keep its connections; False if there is none."""
@@ -155,12 +170,17 @@ class ChainHistory:
 
     __slots__ = (
         *("_delta", "_epochs", "_has_counted", "_has_marks", "_listeners", "_marked_tables", "_plain"),
-        *("_reported_at", "_unanswered", "_unread"),
+        *("_reported_at", "_unanswered", "_unread", "_key", "_presented", "_removed", "_signer"),
     )
 
-    def __init__(self, delta: DeltaStream) -> None:
+    def __init__(self, delta: DeltaStream, signer: Signer) -> None:
         self._delta = delta
+        self._signer, self._key = signer, signer.key
+        self._presented: Mapping[str, str] = {}
+        """The versions that Envoy has presented, until they are read."""
         self._listeners: dict[str, _Listener] = {}
+        self._removed: Mapping[str, ListenerLayout] = _NO_LAYOUTS
+        """The listeners without a history that Envoy may still have, if they decide on access."""
         self._epochs: Counter[str] = Counter()
         """By listener, the epoch of its new chains. It outlives the listener, whose removal Envoy may never see."""
         self._plain: tuple[Mapping[str, Resource], Mapping[str, Resource]] | None = None
@@ -197,7 +217,7 @@ class ChainHistory:
         """Begin with the listeners that Envoy has when it first asks for them."""
         self._listeners.clear()
         self._plain = None
-        room = Room()
+        self._presented, room = versions, Room()
         self._unread = ((name, version, room.decode(version)) for name, version in versions.items())
 
     def _record_answer(self) -> None:
@@ -212,14 +232,69 @@ class ChainHistory:
             if state is not None:
                 listener = self._listeners[name] = _Listener(state, is_restored=True)
                 listener.set_state(state, now)
-                listener.accepted = state
+                listener.accepted, listener.is_signed = state, is_signed(version, self._signer)
                 self._epochs[name] = max((epoch for _, epoch in state.epochs), default=0)
             elif has_state(version):  # What it has admitted is unknown, so its connections end.
                 self._epochs[name] = zlib.crc32(version.encode()) + 1
+                if is_signed(version, self._signer):
+                    self._removed = {**self._removed, name: describe_opaque(version)}
             if must_pause():
                 return False
-        self._unread = ()
+        self._unread, self._presented = (), {}
         return True
+
+    def list_held(self, owner: str, is_trusted: bool) -> ListenerRules | None:
+        """Return the rules that Envoy has for one of its proxies; None until it has asked for its listeners.
+
+        Unless it `is_trusted`, only signed versions count. Listeners whose rules cannot be read are listed for every
+        `owner`, unless their names have another.
+        """
+        if not self._delta.wants_listeners:
+            return None
+        held, room = {}, Room()
+        for name, version in self._delta.list_held_listeners().items():
+            if owner and naming.owner_of(name) not in (name, owner):
+                continue
+            layout = self._find_held(name, is_trusted, room)
+            if layout is None:
+                is_custom = name.rpartition("~")[2].startswith(naming.PUBLIC_LISTENER) and not has_state(version)
+                if is_custom:
+                    held[name] = describe_opaque(version)
+            elif is_opaque(layout) or (layout.owner == owner and layout.decides_access):
+                has_mark = not self._marked_tables.keys().isdisjoint(layout.route_tables)
+                held[name] = describe_opaque(version) if has_mark else layout
+        return held
+
+    def _find_held(self, name: str, is_trusted: bool, room: Room) -> ListenerLayout | None:
+        if has_state(version := self._presented.get(name, "")):
+            if not is_trusted and not is_signed(version, self._signer):
+                return None
+            return room.decode_layout(version) or describe_opaque(version)
+        listener = self._listeners.get(name)
+        if listener is None:
+            return self._removed.get(name)
+        if not is_trusted and not listener.is_signed:
+            return None
+        return listener.describe_held(listener.resource is not None and self._delta.has_accepted(listener.resource))
+
+    def is_rejected(self, kind: str, owner: str) -> bool:
+        """Return whether an Envoy with several proxies may be rejecting a resource of one of them."""
+        for name in self._delta.list_rejected(kind):
+            listener = self._listeners.get(name) if kind == LISTENER else None
+            own = listener.state.layout.owner if listener is not None else naming.owner_of(name)
+            if own in (owner, name):
+                return True
+        return False
+
+    def list_closed_ports(self, owner: str) -> list[int]:
+        """Return the ports of a proxy that admit no call, since Envoy rejects their new rules; 0 for a custom one."""
+        removed, emptied = self._delta.list_closed()
+        ports = [0 for name in removed if name not in self._listeners and not owner]
+        for name, listener in self._listeners.items():
+            layout = listener.state.layout
+            if layout.owner == owner and (name in removed or (emptied and not emptied.isdisjoint(layout.route_tables))):
+                ports.append(layout.port)
+        return ports
 
     def record_open(self, chains: Set[str] | None, has_counts: bool, ends_interval: bool, now: float) -> None:
         """Record a part of Envoy's report: the chains with open connections, None if it may have missed some."""
@@ -243,13 +318,17 @@ class ChainHistory:
         if self._unread and not self._read_versions(now, must_pause):
             return None
         self._record_progress(now)
+        if self._key != self._signer.key:
+            self._key, self._plain = self._signer.key, None
+            for listener in self._listeners.values():
+                listener.resource = None
         if self._plain is not None and self._plain[0] == target[LISTENER]:
             self._plain = target[LISTENER], self._plain[1]  # The same objects compare at once.
             return {**target, LISTENER: self._plain[1]}
         self._plain = None
         for name, item in target[LISTENER].items():
             if item.decides_access and item.layout is None:  # Any change of a custom one may take a right away.
-                self._delta.announce_revocation(LISTENER, name)
+                self._delta.announce_revocation(LISTENER, name, is_urgent=True)
         layouts = {name: item.layout for name, item in target[LISTENER].items() if item.layout is not None}
         if self._marked_tables:
             self._forget_unrecorded(target, is_undecided)
@@ -260,7 +339,7 @@ class ChainHistory:
             if not is_undecided(name) and self._handle_removal(name, target, layouts, added, now)
         ]
         listeners, filters, retired = dict(target[LISTENER]), dict(target[FILTER]), dict[str, list[RetiredChain]]()
-        room = Room()
+        room = Room(self._key)
         for name in (*layouts, *moved):
             if name in layouts:
                 self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
@@ -287,6 +366,8 @@ class ChainHistory:
 
     def _record_progress(self, now: float) -> None:
         """Note what has become of the last result of `extend`."""
+        if self._removed:
+            self._removed = {x: self._removed[x] for x in self._removed.keys() & self._delta.list_held_listeners()}
         for name, listener in self._listeners.items():
             resource = listener.resource
             if listener.return_to_substitute(now):
@@ -325,15 +406,15 @@ class ChainHistory:
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
         # After a reconnect, only the version of Envoy's listener tells what its routes have admitted.
         if may_revoke or (transition.changes_tables and not self._listeners[name].lacks_substitute):
-            substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch)
-            self._delta.announce_revocation(LISTENER, name, substitute)
+            substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch, self._key)
+            self._delta.announce_revocation(LISTENER, name, substitute, is_urgent=may_revoke)
         if may_revoke:
             self._announce_tables(layout)
 
     def _announce_tables(self, layout: ListenerLayout) -> None:
         """Keep Envoy from going on with the earlier route tables of a listener, should it reject the new ones."""
         for table in layout.route_tables:
-            self._delta.announce_revocation(ROUTES, table, partial(encode_empty_table, table))
+            self._delta.announce_revocation(ROUTES, table, partial(encode_empty_table, table), is_urgent=True)
 
     def _handle_removal(
         self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float
@@ -347,12 +428,16 @@ class ChainHistory:
         rivals = (item for other, item in layouts.items() if item.owner == own.owner or naming.owner_of(other) == other)
         can_stay = successor and own.port and state.body and (own.chains or state.retired)
         if not can_stay or name in target[LISTENER] or any(item.port == own.port for item in rivals):
+            if own.decides_access and name not in target[LISTENER] and not successor:
+                self._delta.announce_revocation(LISTENER, name, is_urgent=True)
+            if own.decides_access and listener.is_signed:
+                self._removed = {**self._removed, name: listener.describe_held(is_accepted=False)}
             del self._listeners[name]
             self._epochs[name] += 1
             return False
         transition = move_listener(state, self._epochs[name], successor, layouts[successor])
         if transition.epoch != self._epochs[name]:
-            self._delta.announce_revocation(LISTENER, name)
+            self._delta.announce_revocation(LISTENER, name, is_urgent=True)
         self._epochs[name] = transition.epoch
         if transition.state != state:
             listener.apply(transition, now)

@@ -2,12 +2,14 @@
 
 The state is also the listener's version. Envoy presents that when it reconnects, so a restarted agent or another
 server continues where this one has stopped. An Envoy that forges it changes only what it gets itself.
+The version is also signed: an Envoy whose token is refused could otherwise learn today's rules by making up earlier
+ones, and seeing which of them cost it a listener.
 """
 
 import base64
 import hashlib
 import zlib
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import msgspec
 from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
@@ -19,6 +21,7 @@ from mesh.envoy.messages import Message, join_resource
 from mesh.envoy.resource import LISTENER, Resource
 from mesh.envoy.retention.admissions import Admission, ListenerLayout
 from mesh.requests import Part
+from mesh.signatures import SIGNATURE_LENGTH, Signer, sign
 from model.codec.protobuf import begin_field, encode_other_fields, list_fields
 
 MAX_BODY, MAX_BODIES = 256 << 10, 4 << 20
@@ -84,18 +87,37 @@ def has_state(version: str) -> bool:
     return _SEPARATOR in version
 
 
-class Room:
-    """Converts the states of all listeners of one Envoy, within limits on their sum."""
+def is_signed(version: str, signer: Signer) -> bool:
+    """Return whether the state in a version is one that an agent with the signer's key has sent."""
+    head, _, described = version.partition(_SEPARATOR)
+    return signer.is_genuine(described, head[-SIGNATURE_LENGTH:])
 
-    def __init__(self) -> None:
+
+def flatten_layout(state: ListenerState) -> ListenerLayout:
+    """Return the layout with all chains that may have connections."""
+    if not state.retired:
+        return state.layout
+    retired = ((chain.name, chain.admission) for chain in state.retired)
+    return msgspec.structs.replace(state.layout, chains=(*state.layout.chains, *retired))
+
+
+_LAYOUTS = WeakValueDictionary[bytes, ListenerLayout]()
+"""By the digests of versions. Thousands of refused Envoys may present the same large one every few seconds."""
+
+
+class Room:
+    """Converts the states of all listeners of one Envoy, within limits on their sum. `key` signs the versions."""
+
+    def __init__(self, key: bytes | None = None) -> None:
+        self._key = key
         self._bodies, self._versions, self._decompressed = MAX_BODIES, MAX_VERSIONS, MAX_DECOMPRESSED
 
     def encode(self, name: str, state: ListenerState, known: Resource | None = None) -> Resource:
         """Return the resource for Envoy; `known` is an earlier result for the same state."""
         has_body = len(state.body) <= min(MAX_BODY, self._bodies)
-        resource = known or _encode(name, state, has_body)
+        resource = known or _encode(name, state, has_body, self._key)
         if len(resource.version) > self._versions and not resource.version.endswith(_SEPARATOR):
-            resource = _encode(name, state, None)
+            resource = _encode(name, state, None, self._key)
         self._bodies -= len(state.body) * has_body
         self._versions -= len(resource.version)
         return resource
@@ -115,6 +137,14 @@ class Room:
             return None
         return state
 
+    def decode_layout(self, version: str) -> ListenerLayout | None:
+        """Return the `flatten_layout` of the state in a version; None if it has no valid one."""
+        digest = hashlib.blake2b(version.encode(), digest_size=16).digest()
+        layout = _LAYOUTS.get(digest)
+        if layout is None and (state := self.decode(version)) is not None:
+            layout = _LAYOUTS[digest] = flatten_layout(state)
+        return layout
+
 
 def _describe(state: ListenerState, has_body: bool) -> str:
     if not has_body:
@@ -123,21 +153,24 @@ def _describe(state: ListenerState, has_body: bool) -> str:
     return base64.b64encode(zlib.compress(msgspec.msgpack.encode(state), 1)).decode()
 
 
-_ENCODED = WeakKeyDictionary[ListenerState, dict[tuple[str, bool | None], Resource]]()
+_ENCODED = WeakKeyDictionary[ListenerState, dict[tuple[str, bool | None, bytes | None], Resource]]()
 """Many Envoys have equal states, which may take megabytes."""
 
 
-def _encode(name: str, state: ListenerState, has_body: bool | None) -> Resource:
+def _encode(name: str, state: ListenerState, has_body: bool | None, key: bytes | None) -> Resource:
     """Return a resource whose version has the state with or without its body; with None, no state at all."""
     known = _ENCODED.setdefault(state, {})
-    if (name, has_body) not in known:
+    if (name, has_body, key) not in known:
         epochs = dict(state.epochs)
         # The rules for requests come with the routes. Before those, the new chain would admit what the old one has.
         follows_routes = bool(epochs) and any(item.is_http and chain in epochs for chain, item in state.layout.chains)
-        suffix = _SEPARATOR + ("" if has_body is None else _describe(state, has_body))
-        resource = join_resource(name, _digest(state) + suffix, LISTENER, _assemble(state))
-        known[name, has_body] = resource._replace(comes_last=follows_routes, decides_access=state.layout.decides_access)
-    return known[name, has_body]
+        described = "" if has_body is None else _describe(state, has_body)
+        version = _digest(state) + sign(key, described) + _SEPARATOR + described
+        resource = join_resource(name, version, LISTENER, _assemble(state))
+        known[name, has_body, key] = resource._replace(
+            comes_last=follows_routes, decides_access=state.layout.decides_access
+        )
+    return known[name, has_body, key]
 
 
 def _digest(state: ListenerState) -> str:

@@ -8,9 +8,7 @@ more than it knows, and if such a table changes during the next reconnect, that 
 import functools
 from collections.abc import Mapping
 
-from mesh.envoy.messages import join_resource
-from mesh.envoy.resource import ROUTES, Resource
-from mesh.envoy.retention.state import unwrap
+from mesh.envoy.resource import Resource, with_version
 
 _MARK = "+"
 
@@ -18,7 +16,7 @@ _MARK = "+"
 @functools.lru_cache(64)
 def mark_table(table: Resource) -> Resource:
     """Return a route table with the mark in its version."""
-    return join_resource(table.name, table.version + _MARK, ROUTES, (unwrap(table.encoded),))
+    return with_version(table, table.version + _MARK)
 
 
 def find_marked(versions: Mapping[str, str]) -> dict[str, str]:

@@ -6,7 +6,7 @@ from weakref import WeakValueDictionary, ref
 
 import msgspec
 
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, admits_all
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, find_allowed
 from mesh.envoy.retention.guards import list_http_guards
 from mesh.envoy.retention.state import ListenerState, RetiredChain, split_chains
 from mesh.policies.authorization import Authorization
@@ -40,7 +40,7 @@ def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, 
     elif (previous.body, previous.layout) == (body, layout):  # Let go of the copy that a version has brought.
         return Transition(msgspec.structs.replace(previous, layout=layout, body=body), epoch)
     else:
-        allowed, has_revoked = _find_allowed(previous, layout)
+        allowed, has_revoked = find_allowed(list_chains(previous), layout)
     before, current, epoch = dict(previous.layout.chains).keys(), dict(layout.chains).keys(), epoch + has_revoked
     retired = _retire(previous, allowed, current) if layout.settings == previous.layout.settings else []
     state = _with_epochs(ListenerState(layout, body, retired=tuple(retired)), allowed, previous, epoch)
@@ -50,7 +50,7 @@ def _change(previous: ListenerState | None, epoch: int, layout: ListenerLayout, 
 
 def move_listener(state: ListenerState, epoch: int, successor: str, layout: ListenerLayout) -> Transition:
     """Return the transition of a listener that stays for a while, beside a successor with this layout."""
-    allowed, has_revoked = _find_allowed(state, layout)
+    allowed, has_revoked = find_allowed(list_chains(state), layout)
     retired = tuple(msgspec.structs.replace(chain, is_temporary=True) for chain in _retire(state, allowed, frozenset()))
     moved = ListenerState(
         msgspec.structs.replace(state.layout, chains=()), state.body, state.epochs, retired, successor
@@ -85,7 +85,7 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     retired = tuple(chain for chain in rejected.retired if chain.name in had_retired)
     layout = msgspec.structs.replace(accepted.layout, chains=tuple(chains))
     state = ListenerState(layout, accepted.body, retired=retired)
-    _, has_revoked = _find_allowed(state, rejected.layout)
+    _, has_revoked = find_allowed(list_chains(state), rejected.layout)
     return None if has_revoked else _with_epochs(state, kept, rejected, epoch)
 
 
@@ -129,30 +129,6 @@ def list_chains(state: ListenerState) -> Iterator[tuple[str, Admission]]:
     """Yield the current chains, and then the retired ones."""
     yield from state.layout.chains
     yield from ((chain.name, chain.admission) for chain in state.retired)
-
-
-def _find_allowed(state: ListenerState, layout: ListenerLayout) -> tuple[dict[str, Admission], bool]:
-    """Return the chains whose connections are all still allowed, with the admissions of their successors.
-
-    Also returns whether any other may have connections that must end.
-    """
-    by_name, by_purpose = dict(layout.chains), dict[str, list[Admission]]()
-    for admission in by_name.values():
-        for purpose in admission.purposes:
-            by_purpose.setdefault(purpose, []).append(admission)
-    allowed, has_revoked = {}, False
-    for chain, admission in list_chains(state):
-        if by_name.get(chain) == admission:
-            allowed[chain] = admission
-            continue
-        others = filter(None, map(by_purpose.get, (*admission.purposes, *admission.fallbacks)))
-        successors = [by_name[chain]] if chain in by_name else next(others, [])
-        admitting = [item for item in successors if admits_all(admission, item)]
-        if admitting:
-            allowed[chain] = min(admitting, key=lambda item: item.is_http != admission.is_http)
-        elif not admission.is_delegated:
-            has_revoked = True
-    return allowed, has_revoked
 
 
 def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set[str]) -> list[RetiredChain]:

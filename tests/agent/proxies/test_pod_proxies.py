@@ -142,7 +142,7 @@ async def test_an_envoy_loses_nothing_when_a_server_has_not_caught_up(monkeypatc
     assert node.shown() == ["shop", "web"] and not node.proxies.undecided
     tokens.deleted.add("shop")
     await node.proxies.recheck_tokens(tokens)
-    assert node.shown() == ["web"] and not node.proxies.undecided, "now it is known to be deleted"
+    assert node.shown() == ["web"] and node.proxies.undecided == {"shop"}, "a restore may have taken its token"
 
 
 async def test_a_pod_cannot_displace_another_by_claiming_its_name() -> None:

@@ -14,13 +14,15 @@ from typing import Any
 import grpc
 import pytest
 
-from agent.proxies import xds_server as module
+from agent.proxies import xds_stream as module
 from agent.proxies.access_logs import AccessLogStream
 from agent.proxies.snapshot_handle import ProxySnapshotHandle
 from agent.proxies.snapshot_sources import HostSidecarsSource
 from agent.proxies.translator import Translator
-from agent.proxies.xds_server import DeltaXdsStream, XdsServer
+from agent.proxies.xds_server import XdsServer
+from agent.proxies.xds_stream import DeltaXdsStream
 from eventloop import fairness
+from mesh.signatures import Signer
 from model.acl.authorizer import ALLOW_ALL
 from model.metrics import METRICS, Metrics
 from model.scoped_ids import ScopedID
@@ -49,6 +51,10 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         yield made
     finally:
         made.stop()
+
+
+def fake_monitor(snapshots=None):
+    return SimpleNamespace(snapshots=snapshots, on_new_key=[], signer=Signer())
 
 
 def sidecar(name: str) -> dict[str, Any]:
@@ -306,10 +312,10 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
     snapshots: Any = SimpleNamespace(track=lambda name: contextlib.nullcontext(kept[name]))
     call: Any = SimpleNamespace(client="10.0.0.1:4711", token="")
     nobody: Any = None
-    stream = XdsServer(snapshots, nobody, nobody, registered).open_stream(call)
+    stream = XdsServer(fake_monitor(snapshots), nobody, nobody, registered).open_stream(call)
     stream._translator, stream._authorizer = Translator(lambda: None, is_shared=True), ALLOW_ALL
     stream._source = HostSidecarsSource(snapshots, registered, nobody)
-    stream.history = pytest.importorskip("mesh.envoy.retention.history").ChainHistory(stream._delta)
+    stream.history = pytest.importorskip("mesh.envoy.retention.history").ChainHistory(stream.delta, Signer())
     turns = 0
     while not stream.snapshots and turns < 10:
         turns += 1
@@ -321,10 +327,15 @@ async def test_rejected_resources_are_retried_however_busy_the_stream_is(monkeyp
     monkeypatch.setattr(module, "ACK_TIMEOUT", 0.2)
     nobody: Any = None
     call: Any = SimpleNamespace(client="10.0.0.1:4711", token="")
-    stream: Any = XdsServer(nobody, nobody, nobody, nobody).open_stream(call)
+    stream: Any = XdsServer(fake_monitor(), nobody, nobody, nobody).open_stream(call)
     tries: list[None] = []
-    stream._delta = SimpleNamespace(
-        is_waiting=True, has_rejections=True, responses=list, handle_idle=list, retry=lambda: tries.append(None)
+    stream.delta = SimpleNamespace(
+        is_waiting=True,
+        has_waiting_denial=False,
+        has_rejections=True,
+        responses=list,
+        handle_idle=list,
+        retry=lambda: tries.append(None),
     )
     stream._authorizer, stream._source = ALLOW_ALL, SimpleNamespace(snapshots=lambda _: {}, version=0)
     async with asyncio.timeout(60):
@@ -342,9 +353,11 @@ async def test_a_busy_envoy_is_not_mistaken_for_a_waiting_one(monkeypatch: pytes
     nobody: Any = None
     asked: list[Any] = []
     call: Any = SimpleNamespace(client="10.0.0.1:4711", token="", call_when_read=asked.append, is_receiving=True)
-    stream: Any = XdsServer(nobody, nobody, nobody, nobody).open_stream(call)
+    stream: Any = XdsServer(fake_monitor(), nobody, nobody, nobody).open_stream(call)
     settled = asyncio.Event()
-    stream._delta = SimpleNamespace(is_waiting=True, has_rejections=False, responses=list, handle_idle=settled.set)
+    stream.delta = SimpleNamespace(
+        is_waiting=True, has_waiting_denial=False, has_rejections=False, responses=list, handle_idle=settled.set
+    )
     stream._authorizer, stream._source = ALLOW_ALL, SimpleNamespace(snapshots=lambda _: {}, version=0)
     stream.serve()
     async with asyncio.timeout(60):
@@ -385,7 +398,7 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
     monkeypatch.setattr(DeltaXdsStream, "_choose_source", choose)
     monkeypatch.setattr(DeltaXdsStream, "_decode", lambda *_: SimpleNamespace(node=node))
     monkeypatch.setattr(DeltaXdsStream, "_handle_request", lambda *_: None)
-    xds_server: Any = SimpleNamespace(tokens=SimpleNamespace(authorizer=authorizer))
+    xds_server: Any = SimpleNamespace(tokens=SimpleNamespace(authorizer=authorizer), monitor=fake_monitor())
     call: Any = SimpleNamespace(token="", client="127.0.0.1:1")
     streams = [DeltaXdsStream(xds_server, call) for _ in range(100)]
     for stream in streams:
@@ -410,7 +423,7 @@ def test_server_with_more_streams_than_its_share_sheds_some_and_takes_no_more() 
             self.codes.append(code)
 
     share = [math.inf]
-    xds_server: Any = XdsServer(None, None, None, None, lambda: share[0])  # type: ignore[arg-type]
+    xds_server: Any = XdsServer(fake_monitor(), None, None, None, lambda: share[0])  # type: ignore[arg-type]
     calls = [Finished() for _ in range(100)]
     for call in calls:
         xds_server.add_remote(DeltaXdsStream(xds_server, call))  # type: ignore[arg-type]

@@ -19,6 +19,7 @@ from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, C
 from mesh.envoy.retention.table_marks import find_marked
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
+from mesh.signatures import Signer
 from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, ServerTls
 from model.scoped_ids import ScopedID
@@ -39,12 +40,13 @@ class Envoy(World):
     def __init__(self):
         super().__init__()
         self.default_allow, self.listeners, self.responses = False, {}, []
+        self.signer = Signer(b"key")
         self.reconnect()
 
     def reconnect(self, versions=None, routes=None):
         versions = versions or {name: item.version for name, item in self.listeners.items()}
         self.delta = DeltaStream("a")
-        self.history = ChainHistory(self.delta)
+        self.history = ChainHistory(self.delta, self.signer)
         self.history.receive(Request(LISTENER, known=versions))
         self.history.receive(Request(ROUTES, tuple(routes or ()), known=routes or {}))
 

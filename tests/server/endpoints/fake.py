@@ -23,6 +23,7 @@ from server.fsm import Fsm
 from server.membership.attachment_table import AttachmentTable
 from server.membership.segments import SegmentPools
 from server.peering_port import PeerPort
+from server.proxy_statuses import ProxyStatusTable
 from server.query.context import Limits, ServerMember
 from server.query.dispatch import dispatch
 from server.query.reader import Reader
@@ -146,6 +147,7 @@ class FakeServer:
         self.segments = SegmentPools()
         self.attachments = AttachmentTable(lambda: self.now)
         self.attachments.is_loaded = True
+        self.proxy_statuses = ProxyStatusTable(lambda: self.now)
         self.autopilot = Autopilot()
         self.coordinate_updates: dict[tuple[str, str], Coordinate] = {}
         self.events: list[tuple[str, bytes]] = []

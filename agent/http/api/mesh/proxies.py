@@ -1,4 +1,4 @@
-"""/v1/agent/connect/proxy-state, proxy-status and xds: what proxies and their commands ask their agent."""
+"""What proxies and their commands ask their agent under /v1/agent/connect, and /v1/connect/proxies."""
 
 import asyncio
 import contextlib
@@ -8,17 +8,31 @@ from collections.abc import AsyncIterator, Callable
 
 import msgspec
 
-from agent.http.descriptions import HASH, WAIT, Operation, Param
+from agent.http.descriptions import HASH, WAIT, WRITE, Operation, Param
+from agent.http.numbers import parse_unsigned
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.proxies.built_in_links import BuiltInLink
+from agent.proxies.monitoring.subjects import identify_client
 from agent.proxies.own_token import OwnToken
+from agent.proxies.states import FEEDS, Feed
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from agent.proxies.xds_ports import DESCRIPTION, describe_ports
 from mesh.explain.facts import ProxyState
-from mesh.snapshot.compat import CHECKS_NAMESPACES, Document, compose_document, deny_all_callers, needs_namespace_checks
+from mesh.snapshot.compat import (
+    CHECKS_NAMESPACES,
+    CLOSE_PORTS_HEADER,
+    CLOSED_PORTS,
+    Document,
+    compose_document,
+    deny_all_callers,
+    needs_namespace_checks,
+)
 from mesh.snapshot.parts import Snapshot
-from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, PermissionDenied, RpcError
+from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, PermissionDenied, RpcError, UnknownMethod
+from model.go.json import encode_json, to_json
 from model.namespaces import stored
 from model.scoped_ids import ScopedID
+from model.structs.proxy_status import ProxyStatus, ProxyStatusList, ProxyStatusQuery
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -26,11 +40,20 @@ CHECKS = Param(
     CHECKS_NAMESPACES,
     "The proxy checks the namespaces of its callers; once namespaces are enabled, no other may accept calls.",
 )
+CLOSED = Param(
+    CLOSED_PORTS,
+    f"The inbound ports that the proxy has closed as the header {CLOSE_PORTS_HEADER} demands, separated by commas. "
+    "That header names those whose rules are outdated, and admit a call that is now denied.",
+)
+OUTDATED_RULES = "the proxy's rules are outdated, and admit a call that is now denied"
 OUTDATED_PROXY = (
     f"namespaces are enabled, and this proxy does not check those of its callers (?{CHECKS_NAMESPACES}): "
     "restart it with the agent's release of lictor; the same holds once a workload policy selects it"
 )
 NAMESPACE_DELETED = "the proxy's namespace was deleted"
+_GONE = (
+    f"The running proxy must stop: its namespace was deleted, or it has ports to close and sends no ?{CLOSED_PORTS}."
+)
 
 
 async def _require_proxy_access(request: ApiRequest) -> ScopedID:
@@ -51,11 +74,11 @@ async def _require_proxy_access(request: ApiRequest) -> ScopedID:
     "/v1/agent/connect/proxy-state/",
     Operation(
         "{id}",
-        (HASH, WAIT, CHECKS),
+        (HASH, WAIT, CHECKS, CLOSED),
         answer=Document,
         statuses={
             404: "There is no such proxy.",
-            410: "The namespace of the running proxy was deleted.",
+            410: _GONE,
             503: "The configuration is not complete yet.",
         },
     ),
@@ -67,13 +90,14 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     With `?hash=` (the last response's `X-Consul-ContentHash`), blocks until the hash changes.
     """
     request.query_options()  # Rejects conflicting options.
-    async with _reporting_deletion(request):
+    client = identify_client(request.token, request.rest)
+    async with _reporting_closures(request, client), _reporting_deletion(request):
         proxy_id = await _require_proxy_access(request)
         proxies = request.agent.proxies
         if not (proxies.is_registered(proxy_id) or (request.param("hash") and proxies.find_deregistered(proxy_id))):
             raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
         own_token = await _find_own_token(request, proxy_id)
-        response = await _next_snapshot(request, proxy_id, compose_document, own_token=own_token)
+        response = await _next_snapshot(request, proxy_id, client, compose_document, own_token=own_token)
         await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
     return response
 
@@ -93,6 +117,34 @@ async def _find_own_token(request: ApiRequest, proxy_id: ScopedID) -> OwnToken |
 
 
 @contextlib.asynccontextmanager
+async def _reporting_closures(request: ApiRequest, client: str) -> AsyncIterator[None]:
+    """Tell a running proxy whose token or registration is gone which ports it has to close, if that is known."""
+    try:
+        yield
+    except (AccessDenied, HttpError) as error:
+        status = error.status if isinstance(error, HttpError) else 403
+        if status not in (403, 404) or not request.param("hash") or UNRESOLVED_ACCESSOR in error.text:
+            raise
+        reason = f"its token is refused: {error.text}" if status == 403 else "it is no longer registered"
+        ports = request.agent.built_in_links.refuse(client, reason, _read_closed_ports(request))
+        if ports is None:
+            raise
+        raise HttpError(status, error.text, _demand_closing(request, ports)) from None
+
+
+def _read_closed_ports(request: ApiRequest) -> list[int]:
+    words = request.param(CLOSED_PORTS).split(",", 100)
+    return sorted(int(word) for word in words if word.isascii() and word.isdigit() and len(word) <= 5)
+
+
+def _demand_closing(request: ApiRequest, ports: list[int]) -> dict[str, str]:
+    """Return the header that names ports to close. Raises HttpError for an older proxy, which can only stop whole."""
+    if ports and not request.has(CLOSED_PORTS) and request.has("wait"):
+        raise HttpError(410, OUTDATED_RULES)
+    return {CLOSE_PORTS_HEADER: ",".join(map(str, ports))} if request.has(CLOSED_PORTS) else {}
+
+
+@contextlib.asynccontextmanager
 async def _reporting_deletion(request: ApiRequest) -> AsyncIterator[None]:
     """Answer 410 where a running proxy has lost its token or its registration with its namespace."""
     try:
@@ -109,11 +161,11 @@ async def _reporting_deletion(request: ApiRequest) -> AsyncIterator[None]:
     "POST",
     "/v1/agent/connect/proxy-state",
     Operation(
-        query=(HASH, WAIT, CHECKS),
+        query=(HASH, WAIT, CHECKS, CLOSED),
         body=ProxyDescription,
         answer=Snapshot,
         statuses={
-            410: "The namespace of the running proxy was deleted.",
+            410: _GONE,
             429: "This agent already has the maximum number of unregistered proxies.",
             503: "The configuration is not complete yet.",
         },
@@ -124,7 +176,8 @@ async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
     description = await request.body(ProxyDescription, style="agent")
     if not description.service:
         raise HttpError(400, "Service must be specified")
-    async with _reporting_deletion(request):
+    client = identify_client(request.token, msgspec.json.encode(description).decode())
+    async with _reporting_closures(request, client), _reporting_deletion(request):
         namespace, authz = await request.scope()
         authz.require("service", "write", description.service)
     if (
@@ -136,8 +189,9 @@ async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
         proxy_id = request.agent.all_proxies.register(description, namespace, request.token)
     except TooManyProxies:
         raise HttpError(429, "this agent already has the maximum number of unregistered proxies") from None
-    response = await _next_snapshot(request, proxy_id, _keep_snapshot, accepts_calls=description.port > 0)
-    (await request.authorizer()).within(namespace).require("service", "write", description.service)
+    response = await _next_snapshot(request, proxy_id, client, _keep_snapshot, accepts_calls=description.port > 0)
+    async with _reporting_closures(request, client):
+        (await request.authorizer()).within(namespace).require("service", "write", description.service)
     return response
 
 
@@ -154,6 +208,7 @@ def _keep_outbound(snapshot: Snapshot) -> Snapshot:
 async def _next_snapshot(
     request: ApiRequest,
     proxy_id: ScopedID,
+    client: str,
     shown: Callable[[Snapshot, str], Snapshot],
     accepts_calls: bool = True,
     own_token: OwnToken | None = None,
@@ -168,12 +223,17 @@ async def _next_snapshot(
     if accepts_calls and request.has("wait"):  # Every proxy waits.
         older_proxies = request.agent.proxy_inspector.older_proxies
         older_proxies.record_poll(proxy_id, not request.has(CHECKS_NAMESPACES), request.hold(60.0))
-    with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
+    with contextlib.ExitStack() as stack:
+        handle = stack.enter_context(request.agent.proxies.track(proxy_id, reads_http=False))
+        link, closed_ports = BuiltInLink(handle), _read_closed_ports(request)
+        if request.has("wait"):
+            link = stack.enter_context(request.agent.built_in_links.track(client, proxy_id, handle))
+        link.note_request(closed_ports)
         if own_token is not None:
             request.agent.proxies.use_own_token(handle, own_token)
         while not digest or digest == request.param("hash"):
             version = handle.version
-            if handle.is_withdrawn and request.param("hash"):
+            if FEEDS[handle.standing] is Feed.REMOVAL and request.param("hash"):
                 raise HttpError(410, NAMESPACE_DELETED)
             if (snapshot := handle.snapshot) is not None:
                 snapshot = snapshot.whole() if accepts_calls else _keep_outbound(snapshot.whole())
@@ -183,17 +243,21 @@ async def _next_snapshot(
                     snapshot = deny_all_callers(snapshot)
                 digest = hashlib.sha256(msgspec.json.encode(snapshot)).hexdigest()[:16]
                 body = msgspec.json.encode(shown(snapshot, digest))
+                link.note_snapshot(snapshot, digest == request.param("hash"))
                 if digest != request.param("hash"):
                     break
+            if link.list_ports_to_close() != closed_ports:
+                break
             if not await handle.wait(version, max(0.0, deadline - loop.time())):
                 break
+    headers = _demand_closing(request, link.list_ports_to_close())
     if not body:
-        raise HttpError(503, "the proxy's state is not complete yet")
+        raise HttpError(503, "the proxy's state is not complete yet", headers)
     if is_outdated:
         if not request.param("hash"):  # One that is starting exits; one that is running would keep its snapshot.
             raise HttpError(400, OUTDATED_PROXY)
         log.error("a built-in proxy now denies all callers: proxy=%s error=%s", proxy_id, OUTDATED_PROXY)
-    return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest})
+    return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest, **headers})
 
 
 @route(
@@ -209,6 +273,40 @@ async def proxy_status(request: ApiRequest) -> ApiResponse:
     if not request.agent.proxies.is_registered(proxy_id):
         raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
     return request.json(request.agent.proxy_inspector.state(proxy_id))
+
+
+@route(
+    "GET",
+    "/v1/connect/proxies",
+    Operation(
+        query=(
+            Param("service", "Only the proxies of this service, or the gateways with this name."),
+            Param("outdated", "Leave out the proxies that are current."),
+            Param("confirm", "Count a proxy as current only once it has all changes up to `min-index`, or up to now."),
+            Param("min-index", "With `confirm`: the `Index` of an earlier response, or the index of a write."),
+            *WRITE,
+        ),
+        answer={"Proxies": list[ProxyStatus], "Total": int, "Index": int},
+    ),
+)
+async def list_proxies(request: ApiRequest) -> ApiResponse:
+    """Whether each proxy and gRPC program of the datacenter is up to date. It needs a leader, and does not block."""
+    args = ProxyStatusQuery(
+        datacenter=request.datacenter,
+        token=request.token,
+        namespace=request.namespace,
+        service=request.param("service"),
+        only_outdated=request.has("outdated"),
+        confirm=request.has("confirm"),
+        index=parse_unsigned(request.param("min-index") or "0", 400, "Invalid min-index: "),
+    )
+    try:
+        reply: ProxyStatusList = await request.call("ProxyStatus.List", args)
+    except UnknownMethod:
+        raise HttpError(501, "the status of proxies needs lictor 0.9 on all servers") from None
+    document = {"Proxies": list(map(to_json, reply.proxies or ())), "Total": reply.total, "Index": reply.index}
+    headers = {"X-Consul-Results-Filtered-By-ACLs": "true"} if reply.results_filtered_by_acls else {}
+    return ApiResponse(encode_json(document, request.pretty), 200, JSON, headers)
 
 
 @route("GET", "/v1/agent/connect/xds", Operation(answer=DESCRIPTION))

@@ -1,0 +1,198 @@
+"""Joins the proxies of one Envoy's stream with their records in the monitor."""
+
+import asyncio
+from collections.abc import Mapping, Sequence, Set
+from typing import TYPE_CHECKING, Protocol
+
+from msgspec.structs import replace
+
+from agent.proxies.monitoring.links import UP_TO_DATE, Observation, observe_delivery, observe_refusal, observe_snapshot
+from agent.proxies.monitoring.monitor import ProxyMonitor
+from agent.proxies.monitoring.records import ProxyRecord
+from agent.proxies.monitoring.subjects import DataPlane, Subject, issue_ticket, read_ticket
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
+from agent.proxies.snapshot_sources import ServedProxy
+from agent.proxies.states import Delivery, Standing
+from mesh import naming
+from mesh.envoy.delta.stream import DeltaStream
+from mesh.envoy.resource import LEAF, SECRET, Resource, Resources, with_resources, with_version
+from mesh.envoy.retention.excess import ListenerRules
+from mesh.services.central_defaults import defaults_name
+
+if TYPE_CHECKING:
+    from mesh.envoy.retention.history import ChainHistory
+
+_UNREGISTERED = Observation(Standing.UNREGISTERED, Delivery.UNDER_WAY, "it is no longer registered")
+
+
+class EnvoyStream(Protocol):
+    """A stream, as its links see it."""
+
+    delta: DeltaStream
+    history: "ChainHistory"
+    problems: dict[str, str]
+    owing_since: float | None
+    """Since when Envoy has owed an acknowledgement without sending any, in the time of the event loop."""
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether Envoy has answered everything that was composed for it."""
+
+    def refresh(self) -> None:
+        """Build the resources again."""
+
+
+class _Link:
+    """Implements `agent.proxies.monitoring.links.ProxyLink`."""
+
+    __slots__ = ("closed", "owner", "proxy", "record", "stream", "ticket", "ticketed")
+
+    def __init__(self, stream: EnvoyStream, owner: str, proxy: ServedProxy) -> None:
+        self.stream, self.owner, self.proxy = stream, owner, proxy
+        self.record: ProxyRecord
+        self.closed: Mapping[str, int] = {}
+        self.ticket: tuple[Subject, bytes | None, str] | None = None
+        """The last one, after what it was made of."""
+        self.ticketed: tuple[str, str, Resource] | None = None
+        """The last certificate with a ticket, after its own version and that ticket."""
+
+    @property
+    def handles(self) -> Sequence[ProxySnapshotHandle]:
+        return (self.proxy.handle,) if self.proxy.handle is not None else ()
+
+    def observe_composition(self, now: float) -> Observation:
+        if self.proxy.refusal:
+            return observe_refusal(self.proxy.refusal)
+        return observe_snapshot(self.proxy.handle, now) if self.proxy.handle is not None else _UNREGISTERED
+
+    def observe(self, now: float) -> Observation:
+        composed, stream = self.observe_composition(now), self.stream
+        if composed.standing is Standing.REFUSED:
+            return composed
+        if stream.problems and composed.delivery is not Delivery.STALLED and (rejection := self._find_rejection()):
+            ports = stream.history.list_closed_ports(self.owner)
+            return Observation(composed.standing, Delivery.REJECTED, rejection, ports)
+        if stream.is_delivered:
+            return composed
+        return observe_delivery(composed, now - (stream.owing_since or now))
+
+    def _find_rejection(self) -> str:
+        for kind, reason in self.stream.problems.items():
+            if not self.owner or self.stream.history.is_rejected(kind, self.owner):
+                return f"Envoy rejects a {kind.rpartition('.')[2]}: {reason}"
+        return ""
+
+    def list_rules(self) -> ListenerRules | None:
+        return self.stream.history.list_held(self.owner, is_trusted=not self.proxy.refusal)
+
+    def close_listeners(self, ports: Mapping[str, int]) -> None:
+        self.closed = ports
+        self.stream.refresh()
+
+
+class EnvoyLinks:
+    """The links of one stream, by the labels of their proxies."""
+
+    __slots__ = ("_links", "_monitor", "_plane", "_stream", "certificates")
+
+    def __init__(self, monitor: ProxyMonitor, stream: EnvoyStream, plane: DataPlane) -> None:
+        self._monitor, self._stream, self._plane = monitor, stream, plane
+        self._links: dict[str, _Link] = {}
+        self.certificates: Mapping[str, str] = {}
+        """The versions of the secrets that Envoy has presented, which may have tickets."""
+
+    def __bool__(self) -> bool:
+        return bool(self._links)
+
+    def update(self, proxies: Mapping[str, ServedProxy]) -> bool:
+        """Link exactly those of some proxies that are known; returns whether a ticket may have to change."""
+        has_changed = False
+        for label, link in list(self._links.items()):
+            if label not in proxies or proxies[label].client != link.proxy.client:
+                self._monitor.detach(self._links.pop(label).record, link)
+        for label, proxy in proxies.items():
+            current = self._find_current(proxy)
+            if (known := self._links.get(label)) is None:
+                has_changed |= self._link(label, proxy, current)
+                continue
+            if bool(known.proxy.refusal) != bool(proxy.refusal):
+                self._monitor.watch(known.record)
+            known.proxy, known.record.key = proxy, None if proxy.refusal else proxy.key
+            if current is not None and current != known.record.subject:
+                self._monitor.set_subject(known.record, current)
+                has_changed = True
+        return has_changed
+
+    def _find_current(self, proxy: ServedProxy) -> Subject | None:
+        """Return a proxy's registration, if its token may write that."""
+        subject = self._monitor.find_subject(proxy.key) if proxy.key is not None and not proxy.refusal else None
+        if subject is None or proxy.authorizer is None:
+            return None
+        service = subject.service
+        return (
+            subject
+            if proxy.authorizer.within(service.namespace).allowed("service", "write", defaults_name(service))
+            else None
+        )
+
+    def _link(self, label: str, proxy: ServedProxy, subject: Subject | None) -> bool:
+        """Link a proxy. Without a registration, it has to be known from before, or to bring a ticket."""
+        link = _Link(self._stream, naming.owner_name(label) if self._plane.is_shared else "", proxy)
+        if subject is None and (record := self._monitor.find_records(proxy.client).get(label)) is not None:
+            subject = record.subject
+        if subject is None and (version := self.certificates.get(_name_certificate(link))):
+            subject = read_ticket(version, proxy.client, self._monitor.signer)
+        if subject is None:
+            return False
+        plane = replace(self._plane, network=proxy.network) if proxy.network is not None else self._plane
+        key = None if proxy.refusal else proxy.key
+        link.record = self._monitor.attach(proxy.client, label, subject, plane, link, key)
+        self._links[label] = link
+        return True
+
+    def refuse(self, reason: str) -> None:
+        """Note that the token of the whole stream is refused."""
+        for link in self._links.values():
+            link.proxy, link.record.key = link.proxy._replace(refusal=reason), None
+
+    def note_answer(self) -> None:
+        """Note that Envoy has answered for its listeners."""
+        for link in self._links.values():
+            self._monitor.note_new_rules(link.record)
+
+    def note_rejection(self) -> None:
+        """Note that Envoy has rejected something."""
+        for link in self._links.values():
+            self._monitor.watch(link.record)
+
+    def list_closed(self) -> Set[str]:
+        """Return the listeners that Envoy must not have. A proxy whose snapshot is up to date gets that instead."""
+        closed: set[str] = set()
+        for link in self._links.values():
+            if link.closed and link.observe_composition(asyncio.get_running_loop().time()) is not UP_TO_DATE:
+                closed.update(link.closed)
+        return closed
+
+    def add_tickets(self, resources: Resources) -> Resources:
+        """Return resources in which the certificate of each proxy of another node has its ticket."""
+        secrets = {}
+        for link in self._links.values():
+            subject, name = link.record.subject, _name_certificate(link)
+            if not subject.node or (certificate := resources[SECRET].get(name)) is None:
+                continue
+            key = self._monitor.signer.key
+            if link.ticket is None or link.ticket[0] is not subject or link.ticket[1] != key:
+                link.ticket = subject, key, issue_ticket(subject, link.proxy.client, key)
+            ticket = link.ticket[2]
+            if link.ticketed is None or link.ticketed[:2] != (certificate.version, ticket):
+                link.ticketed = certificate.version, ticket, with_version(certificate, certificate.version + ticket)
+            secrets[name] = link.ticketed[2]
+        return {**resources, SECRET: with_resources(resources[SECRET], secrets)} if secrets else resources
+
+    def close(self) -> None:
+        """Leave the records without these links."""
+        self.update({})
+
+
+def _name_certificate(link: _Link) -> str:
+    return naming.owned_name(link.owner, LEAF) if link.owner else LEAF

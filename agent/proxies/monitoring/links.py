@@ -1,0 +1,90 @@
+"""What the monitor needs from the connection of any data plane."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from agent.proxies.snapshot_handle import ProxySnapshotHandle
+from agent.proxies.snapshots import list_refused_rules
+from agent.proxies.states import STALL_TIMEOUT, Access, Delivery, Standing, find_standing
+from mesh.envoy.retention.excess import ListenerRules
+from mesh.snapshot.dependencies import Intentions
+from model.errors import AccessDenied
+
+_REASONS = {
+    Standing.STARTING: "its central defaults have not arrived",
+    Standing.UNREGISTERED: "it is no longer registered",
+    Standing.IN_DOUBT: "the servers have refused a query with its token",
+    Standing.REFUSED: "the servers refuse the token for its queries",
+    Standing.WITHDRAWN: "its namespace was deleted",
+}
+
+
+class Observation(NamedTuple):
+    """The state of a link. `closed_ports` are those that a rejection has closed."""
+
+    standing: Standing
+    delivery: Delivery
+    reason: str = ""
+    closed_ports: Collection[int] = ()
+
+
+UP_TO_DATE = Observation(Standing.SERVED, Delivery.ACKNOWLEDGED)
+
+
+class ProxyLink(Protocol):
+    """The connection to one proxy. `now` is the time of the event loop."""
+
+    @property
+    def handles(self) -> Sequence[ProxySnapshotHandle]:
+        """The snapshots that it delivers."""
+
+    def observe(self, now: float) -> Observation:
+        """Return its state. This is called for thousands, and has to be quick for one that is up to date."""
+
+    def list_rules(self) -> ListenerRules | None:
+        """Return the rules that the proxy may have; None if it has not said yet."""
+
+    def close_listeners(self, ports: Mapping[str, int]) -> None:
+        """Keep exactly these listeners from the proxy. They are given by name, each with its port."""
+
+
+def observe_refusal(reason: str) -> Observation:
+    """Return the state of a link whose own token is refused."""
+    return Observation(Standing.REFUSED, Delivery.ACKNOWLEDGED, f"its token is refused: {reason}")
+
+
+def observe_snapshot(handle: ProxySnapshotHandle, now: float) -> Observation:
+    """Return the state of a link that has delivered whatever the agent has composed."""
+    standing = handle.standing
+    for dependency, source in list_refused_rules(handle.follower):
+        if standing in (Standing.SERVED, Standing.DRAINING):
+            standing = find_standing(handle.registered, Access.IN_DOUBT, handle.has_lost_namespace)
+        return Observation(standing, Delivery.STALLED, f"the agent may not read its {dependency}: {source.error}")
+    if standing in _REASONS:
+        return Observation(standing, Delivery.UNDER_WAY, _REASONS[standing])
+    for dependency, followed in handle.follower.sources.items():
+        if type(dependency) is Intentions and followed.source.seconds_failing > STALL_TIMEOUT:
+            reason = f"the agent cannot read its {dependency}: {followed.source.error}"
+            return Observation(standing, Delivery.STALLED, reason)
+    if handle.waiting_since is not None:
+        return _observe_wait(handle, now - handle.waiting_since)
+    return UP_TO_DATE if standing is Standing.SERVED else Observation(standing, Delivery.ACKNOWLEDGED)
+
+
+def _observe_wait(handle: ProxySnapshotHandle, seconds: float) -> Observation:
+    sources = {key: item.source for key, item in handle.follower.sources.items() if not item.source.version}
+    delivery = Delivery.STALLED if seconds > STALL_TIMEOUT else Delivery.UNDER_WAY
+    for dependency, source in sources.items():
+        if source.error is not None:
+            delivery = Delivery.STALLED if isinstance(source.error, AccessDenied) else delivery
+            return Observation(handle.standing, delivery, f"the agent is waiting for {dependency}: {source.error}")
+    return Observation(handle.standing, delivery, f"the agent is waiting for {next(iter(sources), 'the servers')}")
+
+
+def observe_delivery(composed: Observation, seconds: float) -> Observation:
+    """Return the state of a link whose proxy has owed an acknowledgement for some seconds without sending any."""
+    if seconds > STALL_TIMEOUT:
+        return composed._replace(delivery=Delivery.STALLED, reason="it is connected, but acknowledges nothing")
+    if composed.delivery is not Delivery.ACKNOWLEDGED:
+        return composed
+    return composed._replace(delivery=Delivery.UNDER_WAY, reason="it has not acknowledged the last change yet")
