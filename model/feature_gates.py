@@ -27,6 +27,7 @@ NARROW_EXTENSIONS: Final = "narrow-extensions"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
 RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 SHARED_EXPORTS: Final = "peering-shared-exports"
+STRICT_EXTENSIONS: Final = "strict-extensions"
 STRICT_INTENTIONS: Final = "strict-intentions"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
@@ -81,6 +82,9 @@ FEATURES: Final = {
         "mesh",
         is_default=False,
         is_default_when_new=True,
+    ),
+    STRICT_EXTENSIONS: Feature(
+        "Extensions that can refuse calls count as Required", "mesh", is_default=False, is_default_when_new=True
     ),
     STRICT_INTENTIONS: Feature(
         "Envoys admit no token or caller by intentions that Consul's would refuse",

@@ -61,6 +61,20 @@ def decode_arguments(extension: EnvoyExtension) -> Arguments:
     return decode_ignoring_unknown(KINDS[extension.name], extension.arguments)
 
 
+def may_refuse_calls(arguments: Arguments, direction: str) -> bool:
+    """Return whether an extension asks a service or runs code for "inbound" or "outbound" calls."""
+    match arguments:
+        case Lua():
+            return arguments.listener == direction
+        case ExtAuthz():
+            return arguments.direction == direction
+        case Wasm():
+            return (arguments.listener_type or "inbound") == direction
+        case Plugin():
+            return not arguments.match or any(item.listener in ("", direction) for item in arguments.match)
+    return False
+
+
 def validated_providers(extensions: Sequence[EnvoyExtension] | None) -> list[str]:
     """Return the providers that the extensions lictor/jwt name."""
     names: list[str] = []

@@ -2,10 +2,8 @@
 
 from collections.abc import Iterator
 
-from mesh.extensions.authorization import ExtAuthz
-from mesh.extensions.builtin import Lambda, Lua, Wasm
-from mesh.extensions.plugins import Plugin
-from mesh.extensions.rules import KINDS, decode_arguments, version_matches
+from mesh.extensions.builtin import Lambda
+from mesh.extensions.rules import KINDS, decode_arguments, may_refuse_calls, version_matches
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, PORT_PROTOCOLS, UPSTREAM_ROUTERS
 from mesh.services.native import CALLS_FAIL, DENIES_ALL
@@ -49,18 +47,11 @@ def _list_extensions(draft: Draft, direction: str) -> Iterator[_Limitation]:
 
 
 def _check_extension(extension: EnvoyExtension, direction: str) -> Iterator[_Limitation]:
-    decides = True
-    match arguments := decode_arguments(extension):
-        case Lua():
-            applies = arguments.listener == direction
-        case ExtAuthz() | Wasm():
-            applies = (arguments.listener_type or "inbound") == direction
-        case Plugin():
-            applies = not arguments.match or any(item.listener in ("", direction) for item in arguments.match)
-        case _:
-            applies, decides = direction == "inbound" and not arguments.upstream, False
-    if applies:
-        yield f"the extension {extension.name}", decides or extension.required
+    arguments = decode_arguments(extension)
+    if may_refuse_calls(arguments, direction):
+        yield f"the extension {extension.name}", True
+    elif direction == "inbound" and not arguments.upstream and not may_refuse_calls(arguments, "outbound"):
+        yield f"the extension {extension.name}", extension.required
 
 
 def _list_tls_bounds(draft: Draft, is_inbound: bool) -> Iterator[_Limitation]:

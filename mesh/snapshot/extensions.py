@@ -39,6 +39,7 @@ from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServic
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from mesh.snapshot.settings import Settings
+from mesh.snapshot.unapplied_extensions import is_required
 from model.feature_gates import NARROW_EXTENSIONS
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
@@ -84,7 +85,7 @@ def requires_request_filter(draft: Draft) -> bool:
     for extension in draft.service.proxy.envoy_extensions or ():
         kind, arguments = KINDS.get(extension.name), Settings(extension.arguments, "", lambda _: None)
         is_plugin = kind is Wasm and (arguments.protocol, arguments.string("listener_type")) == ("http", "inbound")
-        if extension.required and (kind is ExtAuthz or is_plugin):
+        if (kind is ExtAuthz or is_plugin) and is_required(draft, extension):
             return guards_as_in_consul(draft)
     return False
 
@@ -203,6 +204,7 @@ def _add_extension(
         draft.add_problem(f"there is no extension {extension.name[:100]!r}")
     if kind is None or kind.upstream != (upstream is not None) or extension.name in CALL_EXTENSIONS:
         return
+    extension = replace(extension, required=is_required(draft, extension))
     try:
         if not version_matches(extension.consul_version, draft.registration.consul_version):
             return

@@ -40,6 +40,7 @@ from mesh.snapshot.policies.federation import add_federated_domains
 from mesh.snapshot.policies.plain_callers import checking_plain_proxy
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
+from mesh.snapshot.unapplied_extensions import check_extensions_at
 from model.feature_gates import STRICT_INTENTIONS
 from model.go.ip import is_unspecified
 
@@ -48,6 +49,7 @@ _LOCALHOST = "127.0.0.1"
 POD_SOURCE = "127.0.0.6"
 """The address that a Pod's program sees, as in Istio. IPv6 has no such address, so there it sees the Pod's own."""
 _NEEDS_ENVOY = Policy("lictor/tokens-need-envoy", "deny", (PolicyMatch(),))
+_LACKS_EXTENSION = Policy("lictor/extension-not-applied", "deny", (PolicyMatch(),))
 
 
 class InboundPort(NamedTuple):
@@ -153,6 +155,8 @@ def compose_ports(
         if authorization.policy_providers and declared in L7_PROTOCOLS and not draft.registration.reads_http:
             draft.add_problem("a workload-policy verifies tokens, which needs Envoy, so all calls are denied")
             authorization = msgspec.structs.replace(authorization, policies=(*authorization.policies, _NEEDS_ENVOY))
+        if not check_extensions_at(draft, number, declared):
+            authorization = msgspec.structs.replace(authorization, policies=(*authorization.policies, _LACKS_EXTENSION))
         _add_local_cluster(draft, name, number, protocol, declared == UDP)
         if not name and settings.string(CUSTOM_LISTENER):
             protocol = "tcp"  # A custom listener has routes of its own, so the rules are part of the chain.

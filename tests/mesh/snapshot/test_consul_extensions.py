@@ -7,10 +7,11 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.extensions.apply import extension_clusters, select_by_version
 from mesh.envoy.resource import CLUSTER, LISTENER
 from mesh.envoy.translate import translate_snapshot
+from mesh.policies.calls import CallFacts
 from mesh.snapshot.dependencies import EnabledFeatures, QueryResult
 from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.settings import Settings
-from model.structs.catalog import CheckServiceNode, Node, NodeService
+from model.structs.catalog import CheckServiceNode, Node, NodeService, ServiceRef
 from model.structs.queries import PreparedQueryExecuteResponse
 from tests.mesh.snapshot.world import TAIL, World, listener
 
@@ -218,3 +219,49 @@ def test_settings_have_consuls_other_spellings():
     settings = Settings({"a": 1, "b": "T", "c": "0", "type": "strict_dns"}, "", pytest.fail)
     assert [settings.flag(name, default=name == "c") for name in "abc"] == [True, True, False]
     assert settings.choice("type", ("STRICT_DNS", "LOGICAL_DNS")) == "STRICT_DNS"
+
+
+ASKS_BY_HTTP = {"Name": "builtin/ext-authz", "Arguments": {"Config": {"HttpService": {"Target": {"URI": ":9191"}}}}}
+INBOUND_SCRIPT = {"Name": "builtin/lua", "Arguments": {"Listener": "inbound", "Script": "-- any"}}
+STRICT, UPGRADED = ["strict-extensions"], ["localized-dns"]
+
+
+async def compose_guarded(features, extension, protocol, reads_http=True):
+    world = GatedWorld()
+    world.features, world.reads_http = frozenset(features), reads_http
+    await world.write(Kind="service-defaults", Name="web", Protocol=protocol, EnvoyExtensions=[extension])
+    return await world.compose(await world.sidecar("web"))
+
+
+@pytest.mark.parametrize(
+    ("features", "is_required", "closes"),
+    [(STRICT, False, True), (UPGRADED, True, True), (UPGRADED, False, False), ([], False, False)],
+)
+@pytest.mark.parametrize(
+    ("extension", "protocol", "reads_http"),
+    [(ASKS_BY_HTTP, "tcp", True), (FOR_SIDECARS[1], "tcp", False), (INBOUND_SCRIPT, "http", False)],
+)
+async def test_an_extension_that_cannot_decide_closes_the_port_or_is_reported(
+    features, is_required, closes, extension, protocol, reads_http
+):
+    snapshot = await compose_guarded(features, {**extension, "Required": is_required}, protocol, reads_http)
+    rules = snapshot.listeners[0].chains[0].proxy.authorization
+    assert CallFacts(ServiceRef("shop")).decide(rules).is_allowed != closes
+    (problem,) = snapshot.problems
+    assert extension["Name"] in problem and ("are denied" if closes else "pass unchecked") in problem
+
+
+@pytest.mark.parametrize(
+    ("extension", "protocol", "reads_http"),
+    [(ASKS_BY_HTTP, "http", True), (INBOUND_SCRIPT, "tcp", False), (FOR_SIDECARS[0], "http", False)],
+)
+async def test_an_extension_that_is_applied_or_is_for_other_calls_closes_nothing(extension, protocol, reads_http):
+    assert not (await compose_guarded(STRICT, extension, protocol, reads_http)).problems
+
+
+@pytest.mark.parametrize(("features", "listeners"), [(STRICT, 0), (UPGRADED, 1)])
+async def test_an_authorization_service_that_is_no_upstream_leaves_no_listener(features, listeners):
+    config = {"GrpcService": {"Target": {"Service": {"Name": "opa"}}}}
+    snapshot = await compose_guarded(features, {"Name": "builtin/ext-authz", "Arguments": {"Config": config}}, "http")
+    assert "is not among the upstreams" in snapshot.problems[0]
+    assert len(translate_snapshot(snapshot)[LISTENER]) == listeners

@@ -20,6 +20,7 @@ from model.feature_gates import (
     PEERED_PORTS,
     RESTRICT_PROXY_CODE,
     SHARED_EXPORTS,
+    STRICT_EXTENSIONS,
     STRICT_INTENTIONS,
 )
 from model.structs.operator import FeatureGate
@@ -49,6 +50,7 @@ async def test_features_have_defaults_until_they_are_set() -> None:
         IMPORTS_FOR_WRITERS,
         SHARED_EXPORTS,
         RESTRICT_PROXY_CODE,
+        STRICT_EXTENSIONS,
         STRICT_INTENTIONS,
     ]
     assert (gates[0].source, gates[0].reason, gates[0].policy_index) == ("registry-default", "default-enabled", 0)
