@@ -95,7 +95,7 @@ class DiscoveryStream(_ProgramHandler):
             raise CallError(Code.RESOURCE_EXHAUSTED, f"resource_names: at most {MAX_NAMES}, of {MAX_NAME} characters")
         if self._process is None:
             peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
-            self._process = ListenerKey("", peers, request.node.user_agent_name)
+            self._process = ListenerKey("", peers, f"{request.node.user_agent_name} {request.node.user_agent_version}")
         self._world.receive(request)
         self.wake()
 

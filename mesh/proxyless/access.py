@@ -10,7 +10,7 @@ from mesh.envoy.policies.atoms import match_trust_domain, translate_atom
 from mesh.envoy.policies.formulas import denying_rules
 from mesh.intentions import WILDCARD
 from mesh.policies.authorization import Authorization
-from mesh.policies.conditions import SERVER_NAME
+from mesh.policies.conditions import REMOTE_IP, SERVER_NAME
 from mesh.policies.decision import Atom, IsApproved, IsFrom, decide
 from mesh.policies.formulas import UNKNOWN, Formula, Junction, Not, Term, all_of, any_of, negate
 from mesh.proxyless.resources import group_expressions, is_hidden_header, matches_absent
@@ -18,7 +18,9 @@ from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
 
 DENY_ALL: dict[str, Any] = denying_rules([("closed", True)])
-_KNOWN_MATCHERS = ("authenticated", "url_path", "direct_remote_ip", "remote_ip", "destination_ip")
+_KNOWN_MATCHERS = ("authenticated", "url_path", "direct_remote_ip", "destination_ip")
+_UNKNOWN_MATCHERS = {"requested_server_name": SERVER_NAME, "remote_ip": REMOTE_IP}
+"""Their conditions. gRPC accepts `remote_ip`, but takes the connection's address instead of the forwarded one."""
 _KNOWN_PSEUDO_HEADERS = (":authority", ":method", ":path")
 _IDENTITY_HEADERS = ("x-forwarded-client-cert", "l5d-client-id", naming.RELAYED_CALLER_HEADER)
 """A sidecar replaces these, so programs believe them. gRPC cannot, so it refuses the calls that have them."""
@@ -83,7 +85,7 @@ def _adapt(formula: Formula) -> Formula:
     if kind == "header":
         return _adapt_header(matcher)
     if kind not in _KNOWN_MATCHERS:
-        raise Unenforceable(f"a rule on {SERVER_NAME if kind == 'requested_server_name' else 'tokens'}")
+        raise Unenforceable(f"a rule on {_UNKNOWN_MATCHERS.get(kind, 'tokens')}")
     return Term(group_expressions(formula.content))
 
 

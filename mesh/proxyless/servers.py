@@ -15,6 +15,7 @@ from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import ADS, named_config, pack
 from mesh.envoy.resource import LISTENER, ROUTES
 from mesh.proxyless.access import DENY_ALL, Unenforceable, grpc_access_rules
+from mesh.proxyless.letter_case import inverts_case, with_expressions
 from mesh.proxyless.resources import TLS_SOCKET, ListenerResources, ResourceKey, connection_manager, encode, tls_context
 from mesh.services.native import DENIES_ALL
 from mesh.snapshot.parts import Snapshot
@@ -24,7 +25,7 @@ MAX_RULES_BYTES = 1 << 20
 
 
 class GrpcServerAddress(NamedTuple):
-    """The name of a server's listener, the address in that name, and the name of its library."""
+    """The name of a server's listener, the address in that name, and the name and version of its library."""
 
     name: str
     host: str
@@ -38,7 +39,8 @@ def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerR
     if not authorizations:
         return close_server(server, *snapshot.problems)
     try:
-        resources = _encode_resources(server, grpc_access_rules(authorizations))
+        access = grpc_access_rules(authorizations)
+        resources = _encode_resources(server, with_expressions(access) if inverts_case(server.library) else access)
         if sum(map(len, resources.values())) > MAX_RULES_BYTES:
             raise Unenforceable(f"rules of more than {MAX_RULES_BYTES} bytes")
     except Unenforceable as error:

@@ -68,6 +68,7 @@ async def test_the_default_allows_only_callers_of_this_trust_domain():
         (policy("request.headers[Grpc-Timeout]", "1S"), "a rule on the header grpc-timeout"),
         (policy("request.headers[key-bin]", "*"), "a rule on the header key-bin"),
         (policy("connection.sni", "x"), "a rule on connection.sni"),
+        (policy("remote.ip", "203.0.113.0/24"), "a rule on remote.ip"),
         ({"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}}, "the mesh's TLSMinVersion"),
     ],
 )
@@ -127,3 +128,23 @@ def test_intentions_decide_as_in_envoy():
         for caller in callers:
             request = rbac_model.Attributes(caller, {}, {}, (naming.account_uri("svc", "web"),))
             assert len({rbac_model.is_allowed(item, request) for item in both}) == 1, (caller, rules)
+
+
+@pytest.mark.parametrize(
+    ("version", "is_faulty"), [("C-core 44.0.0 Python 1.67.1", True), ("C-core 44.1.1 Python 1.68.1", False)]
+)
+async def test_a_library_that_inverts_ignore_case_gets_the_same_rules_as_expressions(version, is_faulty):
+    paths = {"/admin": "deny", "/Admin": "allow", "/a.b": "allow", "/": "deny"}
+    permissions = [{"Action": action, "HTTP": {"PathPrefix": path}} for path, action in paths.items()]
+    world = World()
+    await world.write(**defaults())
+    await world.write(Kind="service-intentions", Name="api", Sources=[{"Name": "web", "Permissions": permissions}])
+    snapshot = await compose_listener(world, await register_program(world, "api"), SERVER)
+    address = servers.GrpcServerAddress(SERVER, "0.0.0.0", 8080, f"gRPC C-core linux Python {version}")
+    result = servers.translate_server(address, snapshot)
+    assert [path for path in ("/Admin/x", "/a.b/x", "/A.B/x", "/aXb/x") if allows(result, **{":path": path})] == [
+        "/a.b/x"
+    ]
+    (route,) = RouteConfiguration.FromString(result.resources[ROUTES, SERVER]).virtual_hosts[0].routes
+    text = str(unpack(route.typed_per_filter_config[RBAC]))
+    assert any(f"{kind}:" in text for kind in ("exact", "prefix", "suffix", "ignore_case")) != is_faulty
