@@ -135,6 +135,7 @@ from model.structs.config_rpc import (
     IndexedConfigEntries,
     IndexedFederationStates,
     IndexedGenericConfigEntries,
+    PolicyWarnings,
     ServiceConfigRequest,
     ServiceConfigResponse,
 )
@@ -156,6 +157,7 @@ from model.structs.connect import (
 from model.structs.coordinate import CoordinateUpdateRequest, DatacenterMap, IndexedCoordinates
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from model.structs.intentions import (
+    IndexedCallerAccounts,
     IndexedIntentionMatches,
     IndexedIntentions,
     IntentionListRequest,
@@ -355,6 +357,7 @@ METHODS: dict[str, Method] = {
         Method("ConfigEntry.List", ConfigEntryQuery, IndexedConfigEntries),
         Method("ConfigEntry.ListAll", ConfigEntryListAllRequest, IndexedGenericConfigEntries),
         Method("ConfigEntry.ListDocuments", ConfigEntryListAllRequest, IndexedConfigDocuments, _PRIMARY),
+        Method("ConfigEntry.PolicyWarnings", DCSpecificRequest, PolicyWarnings),
         Method("ConfigEntry.ResolveServiceConfig", ServiceConfigRequest, ServiceConfigResponse),
         Method("ConnectCA.Bundle", DCSpecificRequest, IndexedSpiffeBundle),
         Method("ConnectCA.ConfigurationGet", DCSpecificRequest, CAConfiguration),
@@ -378,6 +381,7 @@ METHODS: dict[str, Method] = {
         Method("Health.ServiceChecks", ServiceSpecificRequest, IndexedHealthChecks),
         Method("Health.ServiceNodes", ServiceSpecificRequest, IndexedCheckServiceNodes),
         Method("Intention.Apply", IntentionRequest, str, _PRIMARY),
+        Method("Intention.CallerAccounts", ServiceSpecificRequest, IndexedCallerAccounts),
         Method("Intention.Check", IntentionQueryRequest, IntentionQueryCheckResponse),
         Method("Intention.Get", IntentionQueryRequest, IndexedIntentions),
         Method("Intention.List", IntentionListRequest, IndexedIntentions),

@@ -162,3 +162,11 @@ def outbound_policy(policies: Policies) -> str:
     """Return `ALLOW_ANY` or `REGISTRY_ONLY`, from the most specific `egress` or else from a default; "" without."""
     sections = (egress(policies), *(entry.egress for entry in policies if entry.is_default))
     return next((item.outbound_policy for item in sections if item is not None and item.outbound_policy), "")
+
+
+def find_ignored_restriction(policies: Policies) -> tuple[WorkloadPolicyConfigEntry, WorkloadPolicyConfigEntry] | None:
+    """Return the policy that leaves the way out of the mesh open, and the one that would have closed it before 0.8."""
+    sections = [(entry, entry.egress.outbound_policy) for entry in policies if entry.egress is not None]
+    general, mode = next((item for item in sections if item[1]), (None, ""))
+    is_ignored = mode == REGISTRY_ONLY != outbound_policy(policies)
+    return (sections[0][0], general) if general is not None and is_ignored else None

@@ -314,6 +314,19 @@ class IndexedConfigDocuments(Meta, frozen=True):
     documents: list[ConfigDocument] | None = None
 
 
+class PolicyWarning(Wire, frozen=True):
+    """A rule that admits more than it seems to, and what to do about it."""
+
+    text: str = ""
+    advice: str = ""
+
+
+class PolicyWarnings(Wire, frozen=True):
+    """Reply of `ConfigEntry.PolicyWarnings`."""
+
+    warnings: list[PolicyWarning] | None = None
+
+
 class ConfigEntryResponse(Meta, frozen=True):
     """Reply of `ConfigEntry.Get`: the entry, or None."""
 

@@ -118,8 +118,12 @@ class IntentionMutation(Wire, frozen=True):
     value: SourceIntention | None = None
 
 
+LOCKED_OUT = "Locked out by a deletion. To undo that: lictor intention delete -unlock SRC DST"
+"""The description that marks the denial which a deletion has written; see `server.endpoints.mesh.lockouts`."""
+
+
 class IntentionRequest(Wire, frozen=True):
-    """Arguments of `Intention.Apply`."""
+    """Arguments of `Intention.Apply`. A deletion whose intention has an action neither writes nor keeps a lockout."""
 
     datacenter: str = ""
     intention: Intention | None = None
@@ -197,9 +201,17 @@ class IntentionListRequest(Query, frozen=True):
 
 
 class IntentionQueryCheckResponse(Wire, frozen=True):
-    """Reply of `Intention.Check`."""
+    """Reply of `Intention.Check`, with the names of the workload policies that admit or refuse some of the calls."""
 
     allowed: bool = False
+    admitting_policies: Annotated[list[str] | None, WIRE_OMIT] = None
+    refusing_policies: Annotated[list[str] | None, WIRE_OMIT] = None
+
+
+class IndexedCallerAccounts(Meta, frozen=True):
+    """Reply of `Intention.CallerAccounts`: each is `NAMESPACE/NAME`, or "" for the instances without an account."""
+
+    accounts: list[str] | None = None
 
 
 class IndexedIntentions(Meta, frozen=True):

@@ -25,6 +25,7 @@ _MODULES = {
         "discovery_chain",
         "federation_states",
         "intentions",
+        "policy_warnings",
         "spiffe",
         "topology",
         "upstreams",

@@ -13,6 +13,7 @@ from gossip.core import EventKind, Member, MemberEvent, Status
 from model.errors import RpcError
 from model.metrics import METRICS
 from server.compat import own_entries
+from server.endpoints.mesh.policy_warnings import PolicyWarningLog
 from server.leader import access
 from server.leader.acl_replication import AclReplication
 from server.leader.attachments import AttachmentTimeouts, load_attachments
@@ -65,6 +66,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "keys of JWT-SVIDs": JwtKeyMaintenance,
     "bundles of trust domains": BundleRefresh,
     "binding of gateways": GatewayController,
+    "warnings about policies": PolicyWarningLog,
     "checks of sessions": SessionChecks,
     "streams with peers": PeerStreams,
     "federation states": FederationStateReplication,

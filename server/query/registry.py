@@ -25,6 +25,7 @@ STORED_TOKENS: dict[str, Callable[[Context, Any], str]] = {}
 FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
 """Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
 ACROSS_NAMESPACES = {
+    "Intention.CallerAccounts": "an auth method in any namespace may give a token an account",
     "Internal.IntentionUpstreams": "under a default of allow, or an allowance for `*/*`, a service may call anywhere",
     "Internal.IntentionUpstreamsDestination": "the same, for addresses outside the mesh",
     "Internal.ServiceTopology": "a proxy or gateway in any namespace may call a service",

@@ -233,7 +233,7 @@ export function intention(main, id, signal) {
     )
       return;
     try {
-      await call("DELETE", url);
+      await call("DELETE", `${url}&unlock`);
       goOn(signal, "intentions");
     } catch (error) {
       say(error.message, "bad");

@@ -215,7 +215,7 @@ export function intentions(main, [id], signal) {
       url = exact(from, to);
     const body = JSON.stringify({ Action: Action || undefined, Permissions, Description, Meta, Audit });
     if (!(await confirmChange({ DeleteIntentions: [namesOf(from, to)] }, "Delete", signal))) return undefined;
-    return call("DELETE", url).then(
+    return call("DELETE", `${url}&unlock`).then(
       () => offerUndo(`Deleted ${from} → ${to}.`, () => call("PUT", url, { body })),
       fail,
     );

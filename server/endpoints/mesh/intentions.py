@@ -15,6 +15,8 @@ from mesh.entries.intentions import (
     find,
 )
 from mesh.entries.permissions import uppercase_methods
+from mesh.policies.attribution import attribute_calls
+from mesh.policies.calls import call_from
 from mesh.policies.index import PolicyIndex
 from mesh.policies.selection import ANY_POD
 from mesh.policies.summaries import summarize
@@ -28,9 +30,11 @@ from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, Stored, spelled, 
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
+from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import (
+    IndexedCallerAccounts,
     IndexedIntentionMatches,
     IndexedIntentions,
     Intention,
@@ -48,6 +52,7 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.deleted_spellings import is_deleted_spelling, record_deleted_spelling
 from server.endpoints.mesh.entry_changes import change_intention, write_entry
 from server.endpoints.mesh.entry_rights import require_destination
+from server.endpoints.mesh.lockouts import compose_lockout, is_kept_lockout
 from server.endpoints.mesh.policies import calls_from, deny_all_callers, instances_of, policies_of, substitute_denials
 from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
 from server.query.context import Context
@@ -288,20 +293,46 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     if args.check is None:
         raise RpcError("Check must be specified on args")
     source, destination = _resolve_sides(context, args, args.check)
-    authorizer(context, args).within(destination.namespace).require("service", "read", destination.name)
+    authz = authorizer(context, args).within(destination.namespace)
+    authz.require("service", "read", destination.name)
     store, default_allow = context.fsm.store, context.acl.settings.allows_connections
-    intentions, _ = intentions_to(store, destination, watch)
-    relevant = logic.for_destination(intentions, destination)
-    intention = logic.find_intention(relevant, source, destination)
+    intention = _find_first(store, source, destination, watch)
     if not (entries := policies_of(store, destination, watch)):
         return IntentionQueryCheckResponse(allowed=summarize(intention, default_allow) is True)
     policies, instances = PolicyIndex(entries), instances_of(store, destination, watch)[0]
-    verdicts = (
-        policies.decide(call, instance, intention, default_allow)
-        for call in calls_from(store, source, watch)
-        for instance in instances
-    )
-    return IntentionQueryCheckResponse(allowed=all(verdicts))
+    calls, instances = calls_from(store, source, watch), list(policies.find_distinct(instances))
+    allowed = all(policies.decide(call, instance, intention, default_allow) for call in calls for instance in instances)
+    if not authz.allowed("intention", "read", destination.name):
+        return IntentionQueryCheckResponse(allowed)
+    deciding = attribute_calls(entries, calls, instances, intention)
+    admitting, refusing = ([entry.name for entry in group] or None for group in deciding)
+    return IntentionQueryCheckResponse(allowed, admitting, refusing)
+
+
+def _find_first(
+    store: Store, source: ServiceRef, destination: ServiceRef, watch: Watch | None, peer: str = ""
+) -> Intention | None:
+    """Return the enforced intention that decides about a caller."""
+    intentions, _ = intentions_to(store, destination, watch)
+    return logic.find_intention(logic.for_destination(intentions, destination), source, destination, peer)
+
+
+@read("Intention.CallerAccounts")
+def list_accounts(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedCallerAccounts:
+    """Return the accounts of a service's instances, for any service that must decide about it as a caller.
+
+    They are not filtered by the token, as a missing account would escape its denials. A caller without instances has
+    no account, unless Pods can log in: then it may be one that is not registered, and the list is empty.
+    """
+    namespace, _ = scope(context, args, args.namespace)
+    if not authorizer(context, args).allowed_some("service", "write"):
+        raise PermissionDenied("the token may not write any service")
+    store, source = context.fsm.store, ServiceRef(args.service_name, namespace)
+    instances, index = instances_of(store, source, watch)
+    methods, changed = store.acl.all_methods(watch, store.namespaces.every)
+    has_pods = any(method.type == "kubernetes" for method in methods)
+    accounts = {call_from(source, item).account or "" for item in instances if item.id or not has_pods}
+    return IndexedCallerAccounts(accounts=sorted(accounts), index=max(index, changed))
 
 
 @write("Intention.Apply")
@@ -345,6 +376,12 @@ async def apply(context: Context, args: IntentionRequest) -> str:
             raise RpcError("Cannot modify Destination partition/namespace/name for an intention once it exists.")
     if store.namespaces.enabled and args.op != "delete":
         check_unqualified("SourceName", source.name, args.intention.source_ns)
+    if args.op == "delete" and not is_by_id and not intention.action:
+        if is_kept_lockout(store, intention):
+            return ""
+        first = _find_first(store, source, destination, None, intention.source_peer)
+        if (denial := compose_lockout(store, intention, first)) is not None:
+            return await apply(context, msgspec.structs.replace(args, op="create", intention=denial))
     create_mutation = _MUTATIONS.get(args.op)
     if create_mutation is None:
         raise RpcError(f'Invalid Intention operation: "{args.op}"')

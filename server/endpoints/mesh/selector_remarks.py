@@ -1,9 +1,11 @@
 """Remarks on documents from files that select fewer instances than their authors may think."""
 
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from eventloop.fairness import checkpoint
-from mesh.documents.state import FILES, DocumentId, Outcome, Submission, SubmissionProblem
+from mesh.documents.document import Reference
+from mesh.documents.state import FILES, DocumentId, Outcome, StoredDocument, Submission, SubmissionProblem
 from mesh.policies.selection import select, workload_of
 from mesh.services.labels import APP_LABELS
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
@@ -36,20 +38,27 @@ def _is_indirect(entry: WorkloadPolicyConfigEntry) -> bool:
 
 async def find_missed_services(store: Store, submission: Submission) -> list[SubmissionProblem]:
     """Return a remark for each Istio policy whose label is taken for a service's name, though others have it."""
-    by_label: dict[tuple[str, str | None], list[DocumentId]] = {}
-    for reference, document in submission.documents.items() if submission.source == FILES else ():
+    found = find_shared_labels(store, submission.documents if submission.source == FILES else {})
+    reason = "applies only to the service {}, not to the other services with this label"
+    return [SubmissionProblem((FILES, item), _LABELS_PATH, reason.format(named)) async for item, named, _ in found]
+
+
+async def find_shared_labels(
+    store: Store, documents: Mapping[Reference, StoredDocument]
+) -> AsyncIterator[tuple[Reference, str, str]]:
+    """Yield such documents from files, each with the service that its label names, and another that has the label."""
+    by_label: dict[tuple[str, str | None], list[Reference]] = {}
+    for reference, document in documents.items():
         labels: Any = document.value
         for field in _LABELS_PATH.split("."):
             labels = labels.get(field) if isinstance(labels, dict) else None
         if isinstance(labels, dict) and len(labels) == 1 and (key := next(iter(labels))) in APP_LABELS:
-            by_label.setdefault((key, str(labels[key])), []).append((FILES, reference))
-    remarks = []
+            by_label.setdefault((key, str(labels[key])), []).append(reference)
     for instance in store.catalog.within("").all_instances()[0] if by_label else ():
         await checkpoint()
         if (workload := workload_of(instance.service)) is None or workload.is_gateway:
             continue
         for key in APP_LABELS:
             if (value := workload.label(key)) and value.lower() != workload.name.lower():
-                reason = f"applies only to the service {value}, not to the other services with this label"
-                remarks += [SubmissionProblem(item, _LABELS_PATH, reason) for item in by_label.pop((key, value), ())]
-    return remarks
+                for reference in by_label.pop((key, value), ()):
+                    yield reference, value, workload.name

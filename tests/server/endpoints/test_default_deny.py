@@ -222,6 +222,7 @@ CASES: dict[str, list[Case]] = {
     "ConfigEntry.List": [Case(NOTHING, {"kind": "service-defaults"}), Case(NOTHING, {"kind": "ingress-gateway"})],
     "ConfigEntry.ListAll": [Case(NOTHING), Case(NOTHING, {"kinds": ["service-intentions"]})],
     "ConfigEntry.ListDocuments": [Case(NOTHING)],
+    "ConfigEntry.PolicyWarnings": [Case(NOTHING)],
     "ConfigEntry.ResolveServiceConfig": [Case(REFUSED, {"name": "veiled"})],
     "ConnectCA.ConfigurationGet": [Case(REFUSED)],
     "ConnectCA.ConfigurationSet": [Case(REFUSED, {"config": CAConfiguration(provider="consul")})],
@@ -262,6 +263,7 @@ CASES: dict[str, list[Case]] = {
         Case(REFUSED, {"op": "delete", "intention": Intention(id="{intention}")}),
         Case(REFUSED, {"op": "update", "intention": msgspec.structs.replace(INTENTION, id="{intention}")}),
     ],
+    "Intention.CallerAccounts": [Case(REFUSED, {"service_name": "veiled"})],
     "Intention.Check": [
         Case(REFUSED, {"check": IntentionQueryCheck(source_name="veiled-caller", destination_name="veiled")})
     ],
@@ -485,6 +487,7 @@ async def test_callers_without_permission_get_nothing_protected(veiled: Veiled, 
 
 
 _EMPTY = (
+    "ConfigEntry.PolicyWarnings",
     *("Namespace.List", "Traffic.Pairs", "Traffic.Series"),
     *("ACL.PolicyResolve", "ACL.RoleResolve", "ACL.TokenRead"),
     *("Internal.ExportedPeeredServices", "Internal.ExportedServicesForPeer", "Internal.PeeredUpstreams"),

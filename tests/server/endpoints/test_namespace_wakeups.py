@@ -11,11 +11,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE
 from model.methods import METHODS
 from model.parsers.config_entry_input import parse_entry
 from model.store.watches import Watch
 from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLPolicy, ACLRole, ACLToken
-from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService, ServiceAddress, Upstream
+from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService, ServiceAddress, ServiceConnect, Upstream
 from model.structs.intentions import IntentionMatchEntry, IntentionQueryCheck, IntentionQueryExact, IntentionQueryMatch
 from model.structs.kv import DirEntry
 from model.structs.namespace import Namespace
@@ -60,6 +61,7 @@ READ_ARGS: list[tuple[str, dict[str, Any]]] = [
     ("Health.ChecksInState", {"state": "any"}),
     *(("Health.ServiceNodes", WEB | extra) for extra in ({}, {"connect": True}, {"ingress": True})),
     ("Health.ServiceNodes", WEB | {"connect": True, "merge_central_config": True}),
+    ("Intention.CallerAccounts", WEB),
     ("Intention.Check", {"check": IntentionQueryCheck(**SIDES)}),
     ("Intention.Get", {"exact": IntentionQueryExact(**SIDES)}),
     ("Intention.List", {}),
@@ -255,6 +257,10 @@ async def test_a_read_across_namespaces_blocks_until_its_result_changes(
     assert not any(task.done() for task in waiting.values())
     await write(server, "prod", "service-intentions", "db", Sources=[{"Name": "web", "Action": "deny"}])
     await write(server, "prod", "service-intentions", "api", Sources=[{"Name": "web", "Action": "deny"}])
+    meta = {KUBERNETES_NAMESPACE: "prod", ACCOUNT: "web"}
+    await register(
+        server, "prod", NodeService(id="pod", service="web", port=1, meta=meta, connect=ServiceConnect(native=True))
+    )
     async with asyncio.timeout(5):
         await asyncio.gather(*waiting.values())
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.commands.config.documents import read_documents
+from agent.cli.commands.connect.policy_notes import warn_of_policies
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, format_go_json, print_json
@@ -41,12 +42,15 @@ def write(flags: Flags) -> int:
         return write_documents(flags, documents)
     body = documents[0].value
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
-    is_written = create_client(flags).call("PUT", "/v1/config", params, body)
+    api = create_client(flags)
+    is_written = api.call("PUT", "/v1/config", params, body)
     kind, name = _kind_and_name(body)
     if not is_written:
         return fail(f"Config entry not updated: {kind}/{name}")
     print(f"Config entry written: {kind}/{name}")
     fields = {key.lower().replace("_", ""): value for key, value in body.items()}
+    if kind == EntryKind.SERVICE_INTENTIONS:
+        warn_of_policies(api.within(str(fields.get("namespace") or api.namespace)), name)
     if fields.get("mutualtlsmode") == "permissive":
         print("Warning: MutualTLSMode=permissive admits calls without TLS, whatever intentions say", file=sys.stderr)
     if str(fields.get(_PERMISSIVE)) in TRUE:
@@ -61,8 +65,11 @@ def read(flags: Flags) -> int:
     if not flags["name"]:
         return fail("Must specify the -name parameter")
     entry = f"{flags['kind']}/{flags['name']}"
+    api = create_client(flags)
+    if flags["kind"] == EntryKind.SERVICE_INTENTIONS:
+        warn_of_policies(api, flags["name"])
     try:
-        entry_body = create_client(flags).get(f"/v1/config/{entry}")
+        entry_body = api.get(f"/v1/config/{entry}")
     except ApiError as error:
         return fail(f"Error reading config entry {entry}: {error}")
     entry_body.pop("Hash", None)
@@ -126,8 +133,9 @@ def delete(flags: Flags) -> int:
         return fail("Cannot specify -modify-index without -cas")
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
     api = create_client(flags)
+    api = api.within(namespace) if namespace else api
     try:
-        is_deleted = (api.within(namespace) if namespace else api).call("DELETE", f"/v1/config/{kind}/{name}", params)
+        is_deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", params)
     except ApiError as error:
         if "referenced by" not in str(error) or params is not None:
             raise
@@ -137,4 +145,6 @@ def delete(flags: Flags) -> int:
     if is_deleted is False:
         return fail(f"Config entry not deleted: {kind}/{name}")
     print(f"Config entry deleted: {kind}/{name}")
+    if kind == EntryKind.SERVICE_INTENTIONS:
+        warn_of_policies(api, name)
     return 0

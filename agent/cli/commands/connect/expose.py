@@ -3,6 +3,7 @@
 from typing import Any
 
 from agent.cli.client import create_client
+from agent.cli.commands.connect.policy_notes import warn_of_decision
 from agent.cli.commands.discovery.services import MAX_PORT
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
@@ -48,6 +49,7 @@ def expose(flags: Flags) -> int:
     else:
         api.call("PUT", "/v1/connect/intentions/exact", exact, {"Action": "allow"})
         print(f'Successfully set up intention for "{gateway}" -> "{service}"')
+    warn_of_decision(api, gateway, service, admitting=False, refusing=True)
     return 0
 
 

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.client import create_client
+from agent.cli.commands.connect.policy_notes import format_names, warn_of_decision, warn_of_policies
 from agent.cli.commands.traffic.dry_run import fetch_unused, report_dry_run
 from agent.cli.commands.traffic.queries import print_notes
 from agent.cli.errors import CommandError
@@ -82,11 +83,14 @@ def create(flags: Flags) -> int:
         _write_intention(api, {"SourceType": "consul", **body}, flags["replace"])
     for body in bodies:
         if (body["Action"], body["DestinationName"]) == ("deny", "*") and body["SourceName"] != "*":
-            _warn_of_policies(api, body)
+            _warn_of_overridden_denial(api, body)
+        elif body["Action"] != "deny" and not body.get("Audit"):
+            sides = (_format_side(body, side) for side in ("Source", "Destination"))
+            warn_of_decision(api, *sides, admitting=bool(body.get("Permissions")), refusing=True)
     return 0
 
 
-def _warn_of_policies(api: ApiClient, denial: dict[str, Any]) -> None:
+def _warn_of_overridden_denial(api: ApiClient, denial: dict[str, Any]) -> None:
     """Say on standard error which workload policies take precedence over a denial for all services."""
     scope = {"ns": denial["DestinationNS"]} if denial.get("DestinationNS") else {}
     try:
@@ -98,8 +102,7 @@ def _warn_of_policies(api: ApiClient, denial: dict[str, Any]) -> None:
     rules = {policy["Name"]: policy.get("Authorization") or {} for policy in policies}
     names = [name for name, x in rules.items() if x.get("Action") == "allow" and x.get("Rules") and not x.get("DryRun")]
     if names:
-        listed = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if names[3:] else "")
-        text = f"Workload policies may still let {denial['SourceName']} call their services: {listed}."
+        text = f"Workload policies may still let {denial['SourceName']} call their services: {format_names(names)}."
         print_notes([f"{printable(text)} Only a denial for exactly such a service overrides them."])
 
 
@@ -209,6 +212,7 @@ def list_all(flags: Flags) -> int:
     """List the intentions of a namespace, or all."""
     api = create_client(flags)
     intentions = fetch_unused(api, flags) if flags["unused"] else api.get("/v1/connect/intentions")
+    warn_of_policies(api)
     if flags["format"] == "json":
         print_json(intentions or [])
         return 0 if intentions else 2
@@ -241,6 +245,8 @@ def _find_intention(api: ApiClient, arguments: list[str]) -> dict[str, Any]:
         source, destination = _parse_pair(api, [service, arguments[1]])
         intention = _fetch_exact(api, _join(peer, source), destination)
         wanted = f"source {go_quote(arguments[0])} and destination {go_quote(arguments[1])}"
+        if intention is None and not peer:
+            warn_of_decision(api, source, destination, admitting=True, refusing=True)
     if not isinstance(intention, dict):
         raise CommandError(f"Intention not found with {wanted}")
     return intention
@@ -292,6 +298,7 @@ def match(flags: Flags) -> int:
     api = create_client(flags)
     name = _parse_service(api, flags.arguments[0])
     intentions = api.get("/v1/connect/intentions/match", by=by, name=name, **{"enforces-policies": True})
+    warn_of_policies(api, "" if flags["source"] else name)
     if flags["format"] == "json":
         return print_json(intentions.get(name) or [])
     for intention in intentions.get(name) or []:
@@ -310,8 +317,23 @@ def delete(flags: Flags) -> int:
         return report_dry_run(api, flags, {"DeleteIntentions": [_find_intention(api, flags.arguments)]})
     if len(flags.arguments) == 1:
         api.call("DELETE", f"/v1/connect/intentions/{flags.arguments[0]}")
-    else:
-        source, destination = _parse_pair(api, flags.arguments)
-        api.call("DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination})
+        print("Intention deleted.")
+        warn_of_policies(api)
+        return 0
+    source, destination = _parse_pair(api, flags.arguments)
+    unlock = {"unlock": "true"} if flags["unlock"] else {}
+    api.call("DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination, **unlock})
     print("Intention deleted.")
+    if _is_denied_by_intention(api, source, destination):
+        undo = f"lictor intention delete -unlock '{source}' '{destination}'"
+        print_notes([printable(f"A denial now keeps {source} out despite the policies of {destination}; undo: {undo}")])
+    else:
+        warn_of_decision(api, source, destination, admitting=True, refusing=True)
     return 0
+
+
+def _is_denied_by_intention(api: ApiClient, source: str, destination: str) -> bool:
+    try:
+        return (_fetch_exact(api, source, destination) or {}).get("Action") == "deny"
+    except ApiError:
+        return False

@@ -581,11 +581,13 @@ Creates an intention between two services, or intentions from files. A file with
         ".intention",
         "delete",
         "Deletes an intention",
-        (_DRY_RUN, SINCE),
+        (_DRY_RUN, SINCE, Flag("unlock", "Remove the denial that an earlier deletion has written.", "bool", False)),
         """
 Deletes the intention between two services, or the one with the given ID.
 
     $ lictor intention delete web db
+
+If there is none, and a policy from a file lets web call db, this writes a denial that locks web out.
 """,
         "SRC DST | ID",
         TENANT,

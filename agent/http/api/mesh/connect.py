@@ -1,5 +1,6 @@
 """/v1/connect/ca and /v1/agent/connect: roots, configuration, leaf certificates, authorization."""
 
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -19,20 +20,17 @@ from mesh.policies.rules import (
 )
 from mesh.policies.selection import Policies, select, workload_of
 from model.codec.wire import Name, OwnNamespace, Wire
-from model.errors import CaNotReady
+from model.errors import CaNotReady, RpcError
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.json import encode_json, to_json
 from model.load import USAGE
 from model.namespaces import spelled
 from model.structs.catalog import NodeService, ServiceRef
-from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.catalog_rpc import DCSpecificRequest, ServiceSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
 
-_UNKNOWN_ACCOUNT = (
-    "they depend on the caller's service account, which ClientCertURI lacks; "
-    "name callers by source.service, or write the policy's document again to turn it into intentions"
-)
+_UNKNOWN_ACCOUNT = "they depend on the caller's service account, which neither ClientCertURI nor the catalog reveals"
 ROOTS = {"ActiveRootID": str, "TrustDomain": str, "Roots": list[CARoot]}
 
 
@@ -171,14 +169,27 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     allowed = not CallFacts(caller).decide(authorization).refusal
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     if reply.policies:
-        denial = _find_refusal(CallFacts(caller), authorization, reply.policies, _local_instances(request, target))
+        find_refusal = partial(_find_refusal, authorization, reply.policies, _local_instances(request, target))
+        denial = find_refusal(CallFacts(caller))
+        if _UNKNOWN_ACCOUNT in denial and (accounts := await _find_accounts(request, identity)):
+            denial = next(filter(None, (find_refusal(CallFacts(caller, account)) for account in accounts)), "")
         if denial not in ("", INTENTIONS) or allowed == bool(denial):
             allowed, reason = not denial, f"Decided by workload policies: {denial or 'allowed'}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
 
 
-def _find_refusal(call: CallFacts, base: Authorization, entries: Policies, instances: list[NodeService]) -> str:
+async def _find_accounts(request: ApiRequest, caller: ServiceIdentity) -> list[str]:
+    """Return the accounts that the catalog has for a caller's instances; none if no server reports them."""
+    namespace = request.agent.namespaces.named(caller.service_ref.namespace)
+    args = ServiceSpecificRequest(datacenter=caller.datacenter, service_name=caller.service, namespace=namespace)
+    try:
+        return list((await request.cached_call("Intention.CallerAccounts", args, always=True)).accounts or ())
+    except RpcError:
+        return []
+
+
+def _find_refusal(base: Authorization, entries: Policies, instances: list[NodeService], call: CallFacts) -> str:
     """Return the first reason for which a connection to some port of the instances is refused, or ""."""
     for instance in instances:
         selected = select(entries, workload_of(instance))

@@ -36,6 +36,7 @@ POLICIES = Param(
     "The client enforces workload policies, or only shows intentions. Otherwise it gets denials where one applies.",
     "flag",
 )
+UNLOCK = Param("unlock", "Also remove the denial that an earlier deletion has written, and write none.", "flag")
 
 
 class Side(NamedTuple):
@@ -199,11 +200,12 @@ async def put_exact(request: ApiRequest) -> bool:
     return True
 
 
-@route("DELETE", "/v1/connect/intentions/exact", Operation(query=(DC, SOURCE, DESTINATION), answer=bool))
+@route("DELETE", "/v1/connect/intentions/exact", Operation(query=(DC, SOURCE, DESTINATION, UNLOCK), answer=bool))
 async def delete_exact(request: ApiRequest) -> bool:
-    """Remove the intention between two names."""
+    """Remove the intention between two names. Without one, deny a caller that a policy from a file admits."""
     source, destination = one_name(request, "source"), one_name(request, "destination")
-    await _apply(request, "delete", _between(Intention(), source, destination))
+    intention = Intention(action="deny" if request.has(UNLOCK.name) else "")
+    await _apply(request, "delete", _between(intention, source, destination))
     return True
 
 
@@ -259,11 +261,11 @@ async def policies(request: ApiRequest) -> ApiResponse:
     "/v1/connect/intentions/check",
     Operation(
         query=(*ASK, SOURCE, DESTINATION, Param("source-type", "Type of the source.", choice=("consul",))),
-        answer={"Allowed": bool},
+        answer={"Allowed": bool, "AdmittingPolicies": [str], "RefusingPolicies": [str]},
     ),
 )
 async def check(request: ApiRequest) -> Any:
-    """Whether a source may call a destination."""
+    """Whether a source may call a destination, and the workload policies that admit or refuse some of its calls."""
     one_name(request, "source", may_be_empty=True)
     source = own_name(request.param("source"), "source")
     destination = one_name(request, "destination", may_be_empty=True)
@@ -277,7 +279,8 @@ async def check(request: ApiRequest) -> Any:
         source_type="consul",
     )
     reply = await request.call("Intention.Check", IntentionQueryRequest(check=query, **request.query_options()))
-    return {"Allowed": reply.allowed}
+    policies = {"AdmittingPolicies": reply.admitting_policies, "RefusingPolicies": reply.refusing_policies}
+    return {"Allowed": reply.allowed, **{key: names for key, names in policies.items() if names}}
 
 
 @route(

@@ -30,7 +30,10 @@ async def _read_bundle(request: ApiRequest) -> IndexedSpiffeBundle:
 
 
 async def is_foreign_domain(request: ApiRequest, trust_domain: str) -> bool:
-    """Return whether a trust domain has an entry, or cannot be that of a cluster. Raises RpcError."""
+    """Return whether a trust domain is not ours. Raises RpcError.
+
+    As in Consul, any domain below `.consul` counts as ours, but only while no other is federated.
+    """
     if not trust_domain.endswith(f".{TOP_LEVEL_DOMAIN}"):
         return True
     if trust_domain == (await _read_public(request, "ConnectCA.Roots")).trust_domain.lower():
@@ -39,7 +42,7 @@ async def is_foreign_domain(request: ApiRequest, trust_domain: str) -> bool:
         reply = await _read_public(request, "ConnectCA.FederatedBundles")
     except UnknownMethod:
         return False
-    return any(item.trust_domain == trust_domain for item in reply.bundles or ())
+    return bool(reply.bundles)
 
 
 @route("GET", "/v1/connect/ca/bundle", Operation(answer=_BUNDLE))

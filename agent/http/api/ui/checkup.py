@@ -30,6 +30,7 @@ from agent.diagnostics.snapshot_agents import (
     read_age,
     read_snapshot_agents,
 )
+from agent.http.api.ui.checkup_policies import diagnose_policies
 from agent.http.api.ui.checkup_security import (
     check_token,
     collect_security,
@@ -111,6 +112,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
             collect_spiffe(request, PROBE_TIMEOUT),
         )
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
+        policy_findings = await diagnose_policies(request, PROBE_TIMEOUT) if facts.has_leader else []
     services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
     facts = hide_members(facts, authz.node_read)._replace(
         snapshot_agents=[
@@ -124,7 +126,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         spiffe=spiffe,
         sync=sync,
     )
-    findings = diagnose(facts)
+    findings = [*diagnose(facts), *policy_findings]
     return {"Healthy": is_healthy(findings), "Findings": [finding.document() for finding in findings]}
 
 

@@ -164,7 +164,7 @@ def test_intention_commands_send_the_expected_requests(tmp_path: Path, capsys: p
     assert asked == [(
         "POST /v1/connect/intentions",
         {"SourceType": "consul", "Action": "allow", "SourceName": "f", "DestinationName": "db", "Description": "why"},
-    )]  # fmt: skip
+    ), ("GET /v1/connect/intentions/check?source=f&destination=db", b"")]  # fmt: skip
     # Nothing to replace; then one that has an ID; then one that has none.
     assert run(["intention", "create", "-replace", "-deny", "-meta=a=b", "x", "y"]) == 0
     assert capsys.readouterr().out == "Created: f => db (allow)\nCreated: x => y (deny)\n"

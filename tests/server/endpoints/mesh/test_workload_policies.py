@@ -6,9 +6,10 @@ import msgspec
 import pytest
 
 from mesh.proxy_code import is_marked
+from mesh.services.labels import ACCOUNT
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.store.watches import Watch
-from model.structs.acl import ACLTokenBatchSetRequest
+from model.structs.acl import ACLAuthMethod, ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.intentions import (
     IntentionMatchEntry,
@@ -208,3 +209,17 @@ async def test_a_pods_further_service_is_offered_to_the_callers_of_its_main_one(
         await write(server, {"Kind": "service-intentions", "Name": name, "Namespace": "shop", "Sources": sources})
     reply = await server.call("Internal.IntentionUpstreams", service_name="cart", namespace="shop", token=ROOT)
     assert [item.name for item in reply.services] == ["web", "web-v2"]
+
+
+async def test_an_unregistered_caller_has_no_account_unless_pods_can_log_in(server: AclServer) -> None:
+    async def list_accounts(name: str, namespace: str = "") -> Any:
+        reply = await server.call("Intention.CallerAccounts", service_name=name, namespace=namespace, token=token)
+        return reply.accounts
+
+    token = await token_with(server, "db", 'service "db" { policy = "write" }')
+    await add_pod(server, "shop", "cart", **{ACCOUNT: "buyer"})
+    assert (await list_accounts("cart", "shop"), await list_accounts("web")) == (["shop/buyer"], [""])
+    methods = ACLAuthMethodBatchSetRequest(auth_methods=[ACLAuthMethod(name="pods", type="kubernetes")])
+    server.store.acl.put_methods(server.raft.index, methods)
+    server.store.journal.commit()
+    assert (await list_accounts("cart", "shop"), await list_accounts("web")) == (["shop/buyer"], [])

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from mesh.services.labels import ACCOUNT
 from tests.mesh.policies.entries import policy, rule
 from tests.support.process import Agent, dev_agent
 
@@ -49,14 +50,20 @@ def test_authorization_decisions_are_refreshed(agent: Agent) -> None:
 
 
 def test_native_clients_get_the_decisions_of_policies(agent: Agent) -> None:
-    def decide(source: str) -> Any:
-        question = {"Target": "vault", "ClientCertURI": f"spiffe://x.consul/ns/default/dc/dc1/svc/{source}"}
+    def decide(source: str, datacenter: str = "dc1") -> Any:
+        question = {"Target": "vault", "ClientCertURI": f"spiffe://x.consul/ns/default/dc/{datacenter}/svc/{source}"}
         return ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]
 
     rules = rule({"source.service": "default/web"}), rule({"source.serviceAccount": "default/cart"})
     agent.json("PUT", "/v1/config", policy("vault", "allow", *rules, Selector={"Services": ["vault"]}))
     assert decide("web")["Authorized"]
-    denial = decide("cart")
+    assert decide("cart")["Authorized"]
+    meta = {"k8s-namespace": "shop", ACCOUNT: "thief"}
+    pod = {"Service": "cart", "Port": 80, "Meta": meta, "Connect": {"Native": True}}
+    agent.json("PUT", "/v1/catalog/register", {"Node": "pods", "Address": "127.0.0.3", "Service": pod})
+    agent.until(lambda: not decide("cart")["Authorized"])
+    agent.json("PUT", "/v1/catalog/deregister", {"Node": "pods"})
+    denial = decide("cart", datacenter="nowhere")
     assert not denial["Authorized"]
     assert denial["Reason"].startswith("Decided by workload policies: no-allow-policy-matches (they depend on the")
     assert [entry["Name"] for entry in agent.json("GET", "/v1/connect/policies?destination=vault")] == ["vault"]
@@ -73,21 +80,20 @@ def test_a_denial_that_no_account_would_change_names_none(agent: Agent) -> None:
     assert denial == {"Authorized": False, "Reason": "Decided by workload policies: no-allow-policy-matches"}
 
 
-def test_a_native_service_accepts_an_account_once_its_document_is_written_again(agent: Agent) -> None:
-    source = {"principals": ["cluster.local/ns/default/sa/web"]}
-    document = {
-        "apiVersion": "security.istio.io/v1",
-        "kind": "AuthorizationPolicy",
-        "metadata": {"name": "ledger"},
-        "spec": {"selector": {"matchLabels": {"app": "ledger"}}, "rules": [{"from": [{"source": source}]}]},
-    }
-    question = {"Target": "ledger", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web"}
-    agent.json("PUT", "/v1/config-documents", {"Documents": [{"Document": document}]})
-    native = {"Service": "ledger", "Port": 80, "Connect": {"Native": True}}
-    agent.json("PUT", "/v1/catalog/register", {"Node": "other", "Address": "127.0.0.2", "Service": native})
-    assert "service account" in ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Reason"]
-    agent.json("PUT", "/v1/config-documents", {"Documents": [{"Document": document}]})
-    agent.until(lambda: ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Authorized"])
+def test_other_domains_below_consul_are_foreign_once_one_is_federated(agent: Agent) -> None:
+    def is_authorized(domain: str) -> Any:
+        question = {"Target": "open", "ClientCertURI": f"spiffe://{domain}/ns/default/dc/dc1/svc/web"}
+        return ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]["Authorized"]
+
+    assert is_authorized("x.consul")
+    roots = [root["RootCert"] for root in agent.json("GET", "/v1/connect/ca/roots")["Roots"]]
+    agent.json("PUT", "/v1/config", {"Kind": "trust-domain", "Name": "example.org", "Roots": roots})
+    try:
+        agent.until(lambda: not is_authorized("x.consul"))
+        assert is_authorized(agent.json("GET", "/v1/connect/ca/roots")["TrustDomain"])
+    finally:
+        agent.json("DELETE", "/v1/config/trust-domain/example.org")
+        agent.until(lambda: is_authorized("x.consul"))
 
 
 @pytest.mark.parametrize("path", ["/v1/agent/connect/ca/roots", "/v1/agent/connect/ca/leaf/cached"])
