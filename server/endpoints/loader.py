@@ -26,6 +26,7 @@ _MODULES = {
         "federation_states",
         "intentions",
         "proxy_statuses",
+        "policy_warnings",
         "spiffe",
         "topology",
         "upstreams",
