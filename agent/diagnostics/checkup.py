@@ -11,6 +11,7 @@ from agent.diagnostics import security
 from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
+from agent.diagnostics.proxies import ProxyFacts, diagnose_proxies
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
 from agent.diagnostics.spiffe import SpiffeFacts, diagnose_spiffe
@@ -89,6 +90,7 @@ class Facts(NamedTuple):
     """Whether the configuration is like that of a client of `lictor cluster join`."""
     loopback: LoopbackFacts = LoopbackFacts()
     spiffe: SpiffeFacts = SpiffeFacts()
+    proxies: ProxyFacts = ProxyFacts()
 
     @property
     def has_leader(self) -> bool:
@@ -130,6 +132,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_check_disk(facts),
         *_check_grpc(facts),
         *_check_sidecars(facts),
+        *diagnose_proxies(facts.proxies, facts.now),
         *diagnose_spiffe(facts.spiffe),
         *_check_snapshots(facts),
         *_check_audit_log(facts),
@@ -308,7 +311,7 @@ def _check_sidecars(facts: Facts) -> Iterator[Finding]:
         flags = f"-namespace={namespace} -sidecar-for={name}" if namespace else f"-sidecar-for={name}"
         advice = f"Start one: lictor connect envoy {flags} (or, for TCP, lictor connect proxy)"
         if facts.security.acl is not None:
-            advice += ". If one is running, its token may be refused, so that it misses new intentions: stop it first"
+            advice += ". If one is running, `lictor connect status` says why it is not connected"
         if facts.grpc_problem:
             advice = f'Fix "gRPC" first. {advice}'
         yield Finding(Result.FAULT, "sidecars", f"no proxy is running for {service}", advice)

@@ -7,7 +7,7 @@ this with a gossip query that names the service; only addresses from the proxy's
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
 
 import msgspec
 
@@ -36,9 +36,11 @@ from model.codec.wire import WireError, pack, unpack
 from model.errors import RpcError
 from model.go.errors import format_address
 from model.kinds import PROXY_KINDS
+from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import HealthCheck, NodeService, ServiceRef
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
+from model.structs.proxy_status import ProxyAddress, SyncState
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -157,7 +159,36 @@ class ProxyInspector:
             and query.service in (service.service, service.proxy.destination_service_name)
         ]
         reports = list(await asyncio.gather(*(self._report_proxy(key, service, query) for key, service in proxies)))
-        return reports + (await self._report_programs(query) if self._report_programs is not None else [])
+        reports += await self._report_programs(query) if self._report_programs is not None else []
+        reports += self._report_departed(query, {(report.node, report.id) for report in reports})
+        return [
+            msgspec.structs.replace(item, state=self._add_status(item.state, item.node, item.id, query.namespace))
+            for item in reports
+        ]
+
+    def _report_departed(self, query: facts.ProxyQuery, known: Container[tuple[str, str]]) -> list[facts.ProxyReport]:
+        """Return reports on the proxies of other nodes that this agent no longer serves, as without a valid token."""
+        return [
+            facts.ProxyReport(node=address.node, id=address.id)
+            for address, status in self._xds_server.monitor.list_statuses()
+            if (status.service, address.namespace) == (query.service, query.namespace)
+            and address.node
+            and (address.node, address.id) not in known
+        ]
+
+    def _add_status(self, state: facts.ProxyState, node: str, proxy_id: str, namespace: Stored) -> facts.ProxyState:
+        """Add to a proxy's state why it is not up to date."""
+        status = self._xds_server.monitor.inspect(ProxyAddress("" if node == self._node else node, proxy_id, namespace))
+        if status is None or status.state == SyncState.CURRENT:
+            return state
+        return msgspec.structs.replace(
+            state,
+            running=state.running and status.state != SyncState.DISCONNECTED,
+            sync_state=status.state,
+            sync_reason=status.reason,
+            admits_denied=status.admits_denied,
+            closed_ports=status.closed_ports,
+        )
 
     def _list_registrations(self, key: ScopedID, main: NodeService) -> tuple[NodeService, ...]:
         """Return the registrations that a proxy serves, the main one first: a Pod may have several."""
@@ -166,7 +197,7 @@ class ProxyInspector:
 
     def state(self, key: ScopedID) -> facts.ProxyState:
         """Return the state of a proxy of this agent."""
-        return self._inspect(key)[0]
+        return self._add_status(self._inspect(key)[0], self._node, *key)
 
     def _inspect(self, key: ScopedID) -> tuple[facts.ProxyState, Snapshot | None]:
         reads_http = self._proxies.reads_http(key)
@@ -280,6 +311,11 @@ def _shorten(report: facts.ProxyReport) -> facts.ProxyReport:
     state = report.state
     refused = {kind: reason[:MAX_TEXT] for kind, reason in list((state.refused or {}).items())[:1]}
     problems = [problem[:MAX_TEXT] for problem in (state.problems or ())[:1]]
+    state = msgspec.structs.replace(
+        state,
+        sync_reason="" if refused else state.sync_reason[:MAX_TEXT],
+        closed_ports=state.closed_ports and state.closed_ports[:4],
+    )
     ports = sorted(report.ports or (), key=lambda port: not port.problem)
     return msgspec.structs.replace(
         report,

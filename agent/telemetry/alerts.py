@@ -84,6 +84,21 @@ ALERTS = (
         "warning",
     ),
     Alert(
+        "LictorProxyAdmitsDenied",
+        f"consul_mesh_proxies_admitting_denied > 0 {_ON_LEADER}",
+        "1m",
+        "A proxy in $dc cannot be updated, and its rules admit a call that is denied",
+        "`lictor connect status -outdated` shows which, and why. Reconnect it, or stop it.",
+    ),
+    Alert(
+        "LictorProxyOutdated",
+        f'consul_mesh_proxies{{state=~"behind|rejecting|disconnected"}} > 0 {_ON_LEADER}',
+        "10m",
+        "Some proxies in $dc are $state",
+        "They miss changes, and close their ports at a denial. `lictor connect status -outdated` says why.",
+        "warning",
+    ),
+    Alert(
         "LictorServiceFailing",
         f"max by (dc, destination, destination_namespace) "
         f"({_BY_REPORTER} ({_ERRORS}) / {_BY_REPORTER} ({_REQUESTS} > 0 or {_CONNECTIONS} > 0)) > 0.05",

@@ -46,8 +46,10 @@ ADVICE = {
     # Proxies
     "proxy-not-running": (
         "Start it: lictor connect envoy -sidecar-for=ID or lictor connect proxy. "
-        "If it is running, check its token: it enforces its last intentions, not the present ones."
+        "If it is running, check its token and its network: it gets no changes."
     ),
+    "proxy-closed": "`lictor connect status` says why it cannot be updated. The port opens again once it is.",
+    "proxy-outdated": "`lictor connect status` says why it cannot be updated.",
     "proxy-stalled": "Check whether its process is stopped or overloaded, or restart it.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
     "proxy-lacks-rights": "Register the service with a token that has a service identity.",
@@ -62,7 +64,7 @@ ADVICE = {
     # gRPC programs
     "grpc-not-running": (
         "Start it: lictor connect grpc -for=ID -- PROGRAM. "
-        "If it is running, check its token: it enforces its last intentions, not the present ones."
+        "If it is running, check its token and its network: it gets no changes."
     ),
     "grpc-no-server": "Use gRPC's xDS server, with xDS credentials, at the registered address and port.",
     "grpc-needs-protocol": "Set protocol = grpc in the service-defaults of the called service.",

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from mesh.explain.facts import Call, CallPath, Cluster, ProxyReport, Unknown
 from mesh.explain.findings import Findings
 from mesh.explain.instances import Rows
+from mesh.explain.proxies import check_sync, describe_reason
 from mesh.localities import locality_of
 from mesh.naming import service_label
 from mesh.policies.rules import port_numbers
@@ -74,8 +75,10 @@ def _check_program(row: CheckServiceNode, reports: Reports, call: Call, findings
     key = row.node.node, instance.id
     own = [] if isinstance(reports, Unknown) else [item for item in reports if (item.node, item.id) == key]
     running = [report for report in own if report.state.running]
+    for report in running or own:
+        check_sync(f"The gRPC program {instance.id}", report.state, findings)
     if own and not running:
-        text = f"The gRPC program {instance.id} is not connected to the agent"
+        text = f"The gRPC program {instance.id} is not connected to the agent{describe_reason(own[0].state)}"
         findings.fault("grpc-not-running", text, ID=instance.id, NAMESPACE=instance.namespace)
     elif not own and is_grpc_program(instance):
         text = f"The agent of {row.node.node} does not report whether the gRPC program {instance.id} is running"

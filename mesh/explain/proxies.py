@@ -12,6 +12,7 @@ from model.errors import AccessDenied, classify
 from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, stored
 from model.structs.catalog import NodeService
+from model.structs.proxy_status import SyncState
 
 _PROXY_CONTEXT = "the proxy's configuration"
 """The prefix of problems that affect all calls; see `mesh.snapshot.draft.Draft`."""
@@ -27,9 +28,9 @@ def find_report(
         findings.hidden("not-visible", text)
         return None
     if not isinstance(reports, Unknown):
-        for report in reports:
-            if (report.node, report.id) == (node, proxy_id):
-                return report
+        own = [report for report in reports if (report.node, report.id) == (node, proxy_id)]
+        if own:  # A Pod's proxy may have been at several servers.
+            return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)))
     text = f"The agent of {node} does not report whether the proxy {proxy_id} is running and reaches its service"
     findings.hidden("proxy-unseen", text, **call.placeholders())
     return None
@@ -38,8 +39,9 @@ def find_report(
 def check_proxy(registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings) -> None:
     """Report the problems of a proxy. `service` is the one whose calls are explained."""
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
+    check_sync(f"The proxy {proxy_id}", state, findings)
     if not state.running:
-        text = f"The proxy {proxy_id} is not connected to the agent"
+        text = f"The proxy {proxy_id} is not connected to the agent{describe_reason(state)}"
         findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=registration.namespace)
         return
     if not state.complete:
@@ -71,6 +73,22 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)
+
+
+def check_sync(subject: str, state: ProxyState, findings: Findings) -> None:
+    """Report that a proxy or a gRPC program does not enforce today's rules."""
+    if state.closed_ports:
+        ports = ", ".join(map(str, state.closed_ports))
+        findings.fault("proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
+    if state.admits_denied:
+        findings.fault("proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
+    if state.running and state.sync_state == SyncState.BEHIND:
+        findings.warn("proxy-outdated", f"{subject} is behind{describe_reason(state)}")
+
+
+def describe_reason(state: ProxyState) -> str:
+    """Return why a proxy is not up to date, for the end of a sentence."""
+    return f": {state.sync_reason}" if state.sync_reason else ""
 
 
 def _classify_denial(problem: str, home: Stored) -> str:

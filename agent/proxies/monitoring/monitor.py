@@ -176,6 +176,12 @@ class ProxyMonitor:
                 )
         return record.status
 
+    def inspect(self, address: ProxyAddress) -> ProxyStatus | None:
+        """Return the status of a registration as of now."""
+        for record in list(self._by_address.get(address, ())):
+            self._look(record, asyncio.get_running_loop().time())
+        return self.find_status(address)
+
     def forget(self, addresses: Collection[ProxyAddress]) -> None:
         """Forget some proxies of other nodes that are not connected here."""
         now = asyncio.get_running_loop().time()
@@ -240,7 +246,7 @@ class ProxyMonitor:
         handles = record.links[-1].handles if record.links else ()
         is_awaited = record.awaited_index > earlier.index
         has_index = is_awaited and is_current and not any(map(self.snapshots.is_busy, handles))
-        if record.describe(observation, action, has_index):
+        if record.describe(observation, action, has_index, now):
             self.changes.advance()
             _log_change(record, earlier)
         if record.closed is not closed:

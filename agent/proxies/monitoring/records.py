@@ -21,6 +21,8 @@ from model.structs.proxy_status import MAX_REASON, ProxyStatus, SyncState
 
 REFUSAL_MEMORY = 60.0
 """Seconds for which a proxy counts as reachable after its token was refused; Envoy retries within half of that."""
+USUAL_DELAY = 1.5
+"""Seconds for which a change may be under way while its proxy still counts as current."""
 _NOTHING: Mapping[str, int] = {}
 
 
@@ -29,7 +31,7 @@ class ProxyRecord:
 
     __slots__ = (
         *("awaited_index", "client", "closed", "excess_since", "held", "key", "label", "last_results", "links"),
-        *("plane", "reference", "refusal", "seen_at", "status", "subject", "unsure_since", "was_under_way"),
+        *("plane", "reference", "refusal", "seen_at", "status", "subject", "unsure_since", "under_way_since"),
         "catalog_entry",
     )
 
@@ -58,7 +60,7 @@ class ProxyRecord:
         self.excess_since: float | None = None
         self.awaited_index = 0
         """The index that it has reached once nothing is under way."""
-        self.was_under_way = True
+        self.under_way_since: float | None = None
         self.status = ProxyStatus()
 
     def attach(self, link: ProxyLink) -> None:
@@ -130,13 +132,15 @@ class ProxyRecord:
                 link.close_listeners(closed)
         return action
 
-    def describe(self, observation: Observation, action: Action, has_index: bool) -> bool:
-        """Update `status`; returns whether that has changed. A change that passes within a moment is not shown."""
+    def describe(self, observation: Observation, action: Action, has_index: bool, now: float) -> bool:
+        """Update `status`; returns whether that has changed."""
         state, earlier = find_state(observation.standing, observation.delivery), self.status
-        is_under_way = observation.delivery is Delivery.UNDER_WAY and observation.standing is Standing.SERVED
-        was_under_way, self.was_under_way = self.was_under_way, is_under_way
-        if is_under_way and not was_under_way and earlier.state == SyncState.CURRENT:
-            return False
+        if observation.delivery is Delivery.UNDER_WAY and observation.standing is Standing.SERVED:
+            self.under_way_since = self.under_way_since or now
+            if earlier.state == SyncState.CURRENT and now < self.under_way_since + USUAL_DELAY:
+                return False
+        else:
+            self.under_way_since = None
         reason, service = " ".join(observation.reason[: MAX_REASON - 100].split()), self.subject.service
         if self.reference is not None and self.reference.problem:
             reason += "; no token of its agent may read today's rules, so a denial closes nothing"

@@ -256,6 +256,28 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
     $ lictor connect drain -sidecar-for=web
 """,
     ),
+    "connect status": Command(
+        ".status",
+        "run",
+        "Shows whether proxies are up to date, or waits until they are",
+        (
+            FORMAT,
+            Flag("outdated", "Leave out the proxies that are current.", "bool", False),
+            Flag("service", "Only the proxies of this service, or the gateways with this name.", names="service"),
+            Flag("skip-disconnected", "With -wait: do not wait for disconnected and unknown proxies.", "bool", False),
+            Flag("timeout", "How long -wait waits.", "duration", 60 * 1_000_000_000),
+            Flag("wait", "Wait until the proxies have acknowledged all changes made before.", "bool", False),
+        ),
+        """
+Lists the sidecars, gateways and gRPC programs of the datacenter as current, behind, rejecting, disconnected or unknown,
+with the time and the reason. It shows those whose service and node the token may read; -namespace='*' is for all
+namespaces. With -wait, it lists only those that are not current, and exits with 1 if any is left after the timeout.
+
+    $ lictor connect status
+    $ lictor intention create -deny web db && lictor connect status -wait -service=db
+""",
+        http=TENANT,
+    ),
     "connect envoy": Command(
         ".envoy",
         "run",

@@ -29,7 +29,7 @@ from mesh.snapshot.compat import (
 )
 from mesh.snapshot.parts import Snapshot
 from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, PermissionDenied, RpcError, UnknownMethod
-from model.go.json import encode_json, to_json
+from model.go.json import encode_json
 from model.namespaces import stored
 from model.scoped_ids import ScopedID
 from model.structs.proxy_status import ProxyStatus, ProxyStatusList, ProxyStatusQuery
@@ -286,7 +286,7 @@ async def proxy_status(request: ApiRequest) -> ApiResponse:
             Param("min-index", "With `confirm`: the `Index` of an earlier response, or the index of a write."),
             *WRITE,
         ),
-        answer={"Proxies": list[ProxyStatus], "Total": int, "Index": int},
+        answer={"Proxies": list[ProxyStatus], "Total": int, "Index": int, "IsFiltered": bool},
     ),
 )
 async def list_proxies(request: ApiRequest) -> ApiResponse:
@@ -304,9 +304,9 @@ async def list_proxies(request: ApiRequest) -> ApiResponse:
         reply: ProxyStatusList = await request.call("ProxyStatus.List", args)
     except UnknownMethod:
         raise HttpError(501, "the status of proxies needs lictor 0.9 on all servers") from None
-    document = {"Proxies": list(map(to_json, reply.proxies or ())), "Total": reply.total, "Index": reply.index}
-    headers = {"X-Consul-Results-Filtered-By-ACLs": "true"} if reply.results_filtered_by_acls else {}
-    return ApiResponse(encode_json(document, request.pretty), 200, JSON, headers)
+    document = {"Proxies": reply.proxies or [], "Total": reply.total, "Index": reply.index}
+    document["IsFiltered"] = reply.results_filtered_by_acls
+    return ApiResponse(await asyncio.to_thread(encode_json, document, request.pretty), 200, JSON)
 
 
 @route("GET", "/v1/agent/connect/xds", Operation(answer=DESCRIPTION))

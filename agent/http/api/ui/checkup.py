@@ -19,6 +19,7 @@ from agent.diagnostics.catalog_sync import HIDDEN_SERVICE, SyncFacts, SyncFailur
 from agent.diagnostics.checkup import Facts, diagnose, hide_members
 from agent.diagnostics.findings import is_healthy
 from agent.diagnostics.membership import JoinFacts
+from agent.diagnostics.proxies import ProxyFacts
 from agent.diagnostics.security import LoopbackFacts, TokenState
 from agent.diagnostics.snapshot_agents import (
     ALIVE_CHECK,
@@ -65,6 +66,7 @@ from model.structs.catalog_rpc import (
 from model.structs.config_rpc import ConfigEntryQuery
 from model.structs.kv import KeyRequest
 from model.structs.operator import RaftStats
+from model.structs.proxy_status import ProxyStatusList, ProxyStatusQuery
 
 PROBE_TIMEOUT = 4.0
 """Timeout for each probe, in seconds."""
@@ -112,6 +114,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
             collect_spiffe(request, PROBE_TIMEOUT),
         )
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
+        proxies = await _find_outdated_proxies(request) if facts.has_leader else ProxyFacts()
         policy_findings = await diagnose_policies(request, PROBE_TIMEOUT) if facts.has_leader else []
     services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
     facts = hide_members(facts, authz.node_read)._replace(
@@ -125,6 +128,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         loopback=loopback,
         spiffe=spiffe,
         sync=sync,
+        proxies=proxies,
     )
     findings = [*diagnose(facts), *policy_findings]
     return {"Healthy": is_healthy(findings), "Findings": [finding.document() for finding in findings]}
@@ -300,6 +304,16 @@ def _find_proxy_problems(agent: AgentContext, proxies: Mapping[ScopedID, str]) -
             problem = "; ".join(texts) or "it is still waiting for its configuration"
             found[service] = "the reason needs service:read" if service == HIDDEN_SERVICE else problem
     return found
+
+
+async def _find_outdated_proxies(request: ApiRequest) -> ProxyFacts:
+    """Return the facts about the proxies that the caller may see; none if the leader cannot say."""
+    with contextlib.suppress(RpcError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            args = ProxyStatusQuery(token=request.token, namespace=request.agent.namespaces.every, only_outdated=True)
+            reply: ProxyStatusList = await request.call("ProxyStatus.List", args)
+        return ProxyFacts(reply.proxies or (), reply.total)
+    return ProxyFacts()
 
 
 def _find_grpc_problem(config: Config) -> str:

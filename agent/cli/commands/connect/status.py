@@ -1,0 +1,107 @@
+"""`connect status`: shows whether proxies are up to date, and waits until they are."""
+
+import sys
+import time
+from collections import Counter
+from datetime import datetime
+from typing import Any
+
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags, limit_arguments
+from agent.cli.output import print_json, print_table
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
+from model.go.durations import SECOND, format_duration
+
+PATH = "/v1/connect/proxies"
+POLL_INTERVAL = 0.3
+_ABSENT = ("disconnected", "unknown")
+
+Row = dict[str, Any]
+
+
+def run(flags: Flags) -> int:
+    """List the proxies. With -wait, the exit code is 1 if some lack a change after the timeout."""
+    limit_arguments(flags)
+    if flags["skip-disconnected"] and not flags["wait"]:
+        raise CommandError("-skip-disconnected needs -wait")
+    api, params = create_client(flags), {"service": flags["service"]}
+    if flags["wait"]:
+        return _wait(api, flags, params)
+    listing = _fetch(api, params | {"outdated": flags["outdated"]})
+    if flags["format"] == "json":
+        return print_json(listing["Proxies"])
+    _print_rows(listing["Proxies"])
+    print(_summarize(listing))
+    return 0
+
+
+def _wait(api: ApiClient, flags: Flags, params: dict[str, Any]) -> int:
+    deadline, index = time.monotonic() + flags["timeout"] / SECOND, 0
+    while True:
+        try:
+            listing = _fetch(api, params | {"outdated": True, "confirm": True, "min-index": index or ""})
+        except ApiError as error:  # The leader may change meanwhile.
+            if not index or error.status not in (0, 429, 500, 503) or time.monotonic() > deadline:
+                raise
+            time.sleep(POLL_INTERVAL)
+            continue
+        index = listing["Index"]
+        if not listing["Total"] and flags["service"]:
+            raise CommandError(f"Error: {flags['service']} has no proxy that this token may see")
+        awaited = [row for row in listing["Proxies"] if not (flags["skip-disconnected"] and _is_absent(row))]
+        if not awaited or time.monotonic() > deadline:
+            break
+        time.sleep(POLL_INTERVAL)
+    if flags["format"] == "json":
+        print_json(listing["Proxies"])
+    else:
+        _print_rows(listing["Proxies"])
+        print(_summarize(listing))
+    if awaited:
+        print(f"Error: not all proxies are up to date after {format_duration(flags['timeout'])}", file=sys.stderr)
+    return 1 if awaited else 0
+
+
+def _is_absent(row: Row) -> bool:
+    return row["State"] in _ABSENT and not row["AdmitsDenied"]
+
+
+def _fetch(api: ApiClient, params: dict[str, Any]) -> dict[str, Any]:
+    listing: dict[str, Any] = api.call("GET", PATH, {name: value for name, value in params.items() if value})
+    if listing["IsFiltered"] and not listing["Total"]:
+        raise CommandError("Error: this token may see none of the proxies: that needs service:read and node:read")
+    return listing
+
+
+def _print_rows(rows: list[Row]) -> None:
+    if not rows:
+        return
+    now, lines = time.time(), []
+    for row in rows:
+        service = f"{row['Namespace']}/{row['Service']}" if row.get("Namespace") else row["Service"]
+        seconds = max(0, round(now - datetime.fromisoformat(row["Since"]).timestamp()))
+        lines.append([service, row["Node"], row["ID"], row["State"], format_duration(seconds * SECOND), _explain(row)])
+    print_table([["Service", "Node", "Proxy", "State", "For", "Why"], *lines])
+    print()
+
+
+def _explain(row: Row) -> str:
+    effects = []
+    if row["AdmitsDenied"]:
+        effects.append("admits a denied call")
+    if ports := row["ClosedPorts"]:
+        effects.append(f"closed {'ports' if len(ports) > 1 else 'port'} {', '.join(map(str, ports))}")
+    if row["IsDiverted"]:
+        effects.append("callers are led away")
+    return "; ".join(filter(None, (*effects, row["Reason"])))
+
+
+def _summarize(listing: dict[str, Any]) -> str:
+    total, counts = listing["Total"], Counter(row["State"] for row in listing["Proxies"] if row["State"] != "current")
+    if not total:
+        return "No proxy is registered."
+    text = f"{total - counts.total()} of {total} {'proxies are' if total > 1 else 'proxy is'} current"
+    text += "".join(f", {count} {state}" for state, count in sorted(counts.items()))
+    return text + ("; this token may not see the others." if listing["IsFiltered"] else ".")

@@ -1,0 +1,58 @@
+"""Diagnoses whether the proxies of the datacenter are up to date. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from agent.diagnostics.findings import Finding, Result, shorten
+from model.namespaces import qualified, stored
+from model.structs.proxy_status import ProxyStatus, SyncState
+
+MIN_SECONDS = 10.0
+"""Seconds for which a proxy may be behind or disconnected before that is a finding: it may be restarting."""
+MAX_FAULTS = 5
+"""The most proxies that get a finding of their own."""
+_ADVICE = "`lictor connect status -outdated` lists them with their reasons."
+
+
+class ProxyFacts(NamedTuple):
+    """The proxies that are not current, and the number of all that the caller may see."""
+
+    outdated: Sequence[ProxyStatus] = ()
+    total: int = 0
+
+
+def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
+    """Yield the findings; `now` is in seconds since the epoch."""
+    faulty = [status for status in facts.outdated if status.admits_denied or status.closed_ports]
+    for status in faulty[:MAX_FAULTS]:
+        text = f"{_name(status)} is {status.state}, and {_describe_harm(status)}: {status.reason}"
+        yield Finding(Result.FAULT, "proxies", text, "Remove that cause; the proxy then recovers by itself.")
+    if len(faulty) > MAX_FAULTS:
+        text = f"{len(faulty) - MAX_FAULTS} more admit denied calls, or have closed ports"
+        yield Finding(Result.FAULT, "proxies", text, _ADVICE)
+    lasting = [
+        status
+        for status in facts.outdated
+        if not (status.admits_denied or status.closed_ports)
+        if status.state == SyncState.REJECTING or now > status.since.unix + MIN_SECONDS
+    ]
+    for state in SyncState:
+        if names := [_name(status) for status in lasting if status.state == state]:
+            yield Finding(Result.WARNING, "proxies", f"{state}: {shorten(names)}", _ADVICE)
+    if facts.total and not facts.outdated:
+        text = (
+            f"all {facts.total} of the datacenter are up to date" if facts.total > 1 else "the only one is up to date"
+        )
+        yield Finding(Result.OK, "proxies", text)
+
+
+def _describe_harm(status: ProxyStatus) -> str:
+    """Say what follows from a proxy's outdated rules."""
+    if status.admits_denied:
+        return "admits a call that is denied" + (", so callers are led away" if status.is_diverted else "")
+    ports = status.closed_ports or ()
+    return f"has closed its port{'s' * (len(ports) > 1)} {', '.join(map(str, ports))} to hold a denial"
+
+
+def _name(status: ProxyStatus) -> str:
+    return f"{qualified(status.id, stored(status.namespace))} on {status.node}"
