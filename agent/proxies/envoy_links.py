@@ -15,7 +15,7 @@ from agent.proxies.snapshot_sources import ServedProxy
 from agent.proxies.states import Delivery, Standing
 from mesh import naming
 from mesh.envoy.delta.stream import DeltaStream
-from mesh.envoy.resource import LEAF, SECRET, Resource, Resources, with_resources, with_version
+from mesh.envoy.resource import ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
 
@@ -45,16 +45,20 @@ class EnvoyStream(Protocol):
 class _Link:
     """Implements `agent.proxies.monitoring.links.ProxyLink`."""
 
-    __slots__ = ("closed", "owner", "proxy", "record", "stream", "ticket", "ticketed")
+    __slots__ = ("_ticket", "closed", "owner", "proxy", "record", "stream")
 
     def __init__(self, stream: EnvoyStream, owner: str, proxy: ServedProxy) -> None:
         self.stream, self.owner, self.proxy = stream, owner, proxy
         self.record: ProxyRecord
         self.closed: Mapping[str, int] = {}
-        self.ticket: tuple[Subject, bytes | None, str] | None = None
+        self._ticket: tuple[Subject, bytes | None, str] | None = None
         """The last one, after what it was made of."""
-        self.ticketed: tuple[str, str, Resource] | None = None
-        """The last certificate with a ticket, after its own version and that ticket."""
+
+    def issue_ticket(self, key: bytes | None) -> str:
+        subject = self.record.subject
+        if self._ticket is None or self._ticket[0] is not subject or self._ticket[1] != key:
+            self._ticket = subject, key, issue_ticket(subject, self.proxy.client, key)
+        return self._ticket[2]
 
     @property
     def handles(self) -> Sequence[ProxySnapshotHandle]:
@@ -93,16 +97,29 @@ class _Link:
 class EnvoyLinks:
     """The links of one stream, by the labels of their proxies."""
 
-    __slots__ = ("_links", "_monitor", "_plane", "_stream", "certificates")
+    __slots__ = ("_links", "_monitor", "_plane", "_presented", "_stream", "_ticketed")
 
     def __init__(self, monitor: ProxyMonitor, stream: EnvoyStream, plane: DataPlane) -> None:
         self._monitor, self._stream, self._plane = monitor, stream, plane
         self._links: dict[str, _Link] = {}
-        self.certificates: Mapping[str, str] = {}
-        """The versions of the secrets that Envoy has presented, which may have tickets."""
+        self._presented: dict[str, str] = {}
+        """By owner, a version of its CAs that Envoy has presented, and that may have a ticket."""
+        self._ticketed: dict[str, Resource] = {}
+        """The last secrets with tickets."""
 
     def __bool__(self) -> bool:
         return bool(self._links)
+
+    def note_secrets(self, versions: Mapping[str, str]) -> None:
+        """Note the versions of the secrets that Envoy has when it reconnects."""
+        self._presented = {
+            owner: version for name, version in versions.items() if (owner := self._find_owner(name)) is not None
+        }
+
+    def _find_owner(self, secret: str) -> str | None:
+        """Return the owner of a secret that carries a ticket; None for any other secret."""
+        owner, _, name = secret.partition("~") if self._plane.is_shared else ("", "", secret)
+        return owner if name.startswith(ROOTS) else None
 
     def update(self, proxies: Mapping[str, ServedProxy]) -> bool:
         """Link exactly those of some proxies that are known; returns whether a ticket may have to change."""
@@ -140,7 +157,7 @@ class EnvoyLinks:
         link = _Link(self._stream, naming.owner_name(label) if self._plane.is_shared else "", proxy)
         if subject is None and (record := self._monitor.find_records(proxy.client).get(label)) is not None:
             subject = record.subject
-        if subject is None and (version := self.certificates.get(_name_certificate(link))):
+        if subject is None and (version := self._presented.get(link.owner)):
             subject = read_ticket(version, proxy.client, self._monitor.signer)
         if subject is None:
             return False
@@ -148,6 +165,7 @@ class EnvoyLinks:
         key = None if proxy.refusal else proxy.key
         link.record = self._monitor.attach(proxy.client, label, subject, plane, link, key)
         self._links[label] = link
+        self._presented.pop(link.owner, None)
         return True
 
     def refuse(self, reason: str) -> None:
@@ -174,25 +192,18 @@ class EnvoyLinks:
         return closed
 
     def add_tickets(self, resources: Resources) -> Resources:
-        """Return resources in which the certificate of each proxy of another node has its ticket."""
-        secrets = {}
-        for link in self._links.values():
-            subject, name = link.record.subject, _name_certificate(link)
-            if not subject.node or (certificate := resources[SECRET].get(name)) is None:
-                continue
-            key = self._monitor.signer.key
-            if link.ticket is None or link.ticket[0] is not subject or link.ticket[1] != key:
-                link.ticket = subject, key, issue_ticket(subject, link.proxy.client, key)
-            ticket = link.ticket[2]
-            if link.ticketed is None or link.ticketed[:2] != (certificate.version, ticket):
-                link.ticketed = certificate.version, ticket, with_version(certificate, certificate.version + ticket)
-            secrets[name] = link.ticketed[2]
-        return {**resources, SECRET: with_resources(resources[SECRET], secrets)} if secrets else resources
+        """Return resources in which the CAs of each proxy of another node have its ticket in their versions."""
+        remote = {link.owner: link for link in self._links.values() if link.record.subject.node}
+        if not remote:
+            return resources
+        key, earlier, self._ticketed = self._monitor.signer.key, self._ticketed, {}
+        for name, secret in resources[SECRET].items():
+            if (owner := self._find_owner(name)) is not None and owner in remote:
+                version = secret.version + remote[owner].issue_ticket(key)
+                is_known = name in earlier and earlier[name].version == version
+                self._ticketed[name] = earlier[name] if is_known else with_version(secret, version)
+        return {**resources, SECRET: with_resources(resources[SECRET], self._ticketed)}
 
     def close(self) -> None:
         """Leave the records without these links."""
         self.update({})
-
-
-def _name_certificate(link: _Link) -> str:
-    return naming.owned_name(link.owner, LEAF) if link.owner else LEAF

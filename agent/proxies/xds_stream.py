@@ -350,7 +350,8 @@ class DeltaXdsStream:
         if self._links is None:
             return
         if request.kind == SECRET and not self._has_secrets:
-            self._has_secrets, self._links.certificates = True, request.known
+            self._has_secrets = True
+            self._links.note_secrets(request.known)
             self.update_links()
         elif request.problem is not None:
             self._links.note_rejection()

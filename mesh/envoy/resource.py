@@ -18,8 +18,8 @@ LISTENER = _PREFIX + "config.listener.v3.Listener"
 ROUTES = _PREFIX + "config.route.v3.RouteConfiguration"
 FILTER = _PREFIX + "config.core.v3.TypedExtensionConfig"
 """The configuration of a filter, separate from its listener: changing it closes no connections."""
-LEAF = "leaf"
-"""The name of the secret with a proxy's own certificate."""
+ROOTS = "roots"
+"""The name of the secret with the mesh's CAs, and the beginning of those that have the CAs of peers."""
 
 ORDER = (CLUSTER, ENDPOINTS, SECRET, LISTENER, FILTER, ROUTES)
 """Additions are sent in this order, so that every referenced resource exists; removals in the reverse."""

@@ -13,12 +13,12 @@ from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tl
 
 from mesh.entries.tls import SUITES
 from mesh.envoy.messages import ADS, Message, extension_config, named_config
-from mesh.envoy.resource import LEAF
+from mesh.envoy.resource import ROOTS
 from mesh.envoy.system_roots import read_system_roots
 from mesh.naming import is_federated
 from mesh.snapshot.parts import ClientTls, Cluster, ServerTls, Snapshot, TlsVersions, TrustBundle
 
-ROOTS = "roots"
+LEAF = "leaf"
 SYSTEM_ROOTS = "system-roots"
 _VERSIONS = {
     "TLS_AUTO": "TLS_AUTO",

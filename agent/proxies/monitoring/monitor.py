@@ -14,7 +14,7 @@ from agent.proxies.monitoring.links import UP_TO_DATE, Observation, ProxyLink
 from agent.proxies.monitoring.records import REFUSAL_MEMORY, ProxyRecord
 from agent.proxies.monitoring.references import Reference
 from agent.proxies.monitoring.storage import RecordFile
-from agent.proxies.monitoring.subjects import DataPlane, Subject
+from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, Subject
 from agent.proxies.pod_members import find_pod_key
 from agent.proxies.snapshots import ProxySnapshots
 from agent.proxies.states import Delivery, Standing, find_state, may_miss_denials
@@ -22,6 +22,7 @@ from agent.proxies.unregistered_proxies import CombinedProxyRegistry
 from agent.services.local_state import LocalState, with_owner
 from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import Slices
+from eventloop.imports import import_in_thread
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
 from mesh.signatures import Signer
@@ -71,7 +72,7 @@ class ProxyMonitor:
         self._watched: dict[ProxyRecord, None] = {}
         """Those that are looked at more often."""
         self._has_work = asyncio.Event()
-        self._needs_saving = False
+        self._needs_saving = self._can_translate = False
         self.changes = ChangeCounter()
         """Counts the changes of `list_statuses`."""
         for record in self._file.load(asyncio.get_running_loop().time()):
@@ -220,6 +221,11 @@ class ProxyMonitor:
         """Bring the statuses of some records up to date, and act on them."""
         clock, slices = asyncio.get_running_loop().time, Slices()
         for record in records:
+            if record.unsure_since is not None and record.plane.kind is PlaneKind.ENVOY and not self._can_translate:
+                with contextlib.suppress(ImportError):  # After a restart, no Envoy may have connected yet.
+                    await import_in_thread("mesh.envoy.shared_calls")
+                    await import_in_thread("mesh.envoy.shared_envoy")
+                    self._can_translate = True
             if self.find_records(record.client).get(record.label) is record:
                 try:
                     self._look(record, clock())
@@ -274,6 +280,8 @@ class ProxyMonitor:
         # One whose token was refused only once has probably logged in again, as another client.
         last_sign = record.seen_at if not record.links and record.is_refused(now) else now
         if last_sign < record.unsure_since + REFERENCE_DELAY or not record.read_rules():
+            return None
+        if record.plane.kind is PlaneKind.ENVOY and not self._can_translate:
             return None
         self._follow_registration(record)
         subject, key = record.subject, service_key(record.subject.service)

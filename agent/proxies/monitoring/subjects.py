@@ -1,7 +1,7 @@
 """What an agent has to remember about a proxy to work out its rules, even once its registration or token is gone.
 
 A Pod's Envoy may turn to a server that has never seen it. So it carries this in a signed *ticket*, in the version of
-its certificate, which it presents whenever it reconnects.
+its CAs, which it presents whenever it reconnects.
 """
 
 import base64
@@ -67,7 +67,7 @@ def identify_client(token: str, *names: str) -> str:
 
 
 def issue_ticket(subject: Subject, client: str, key: bytes | None) -> str:
-    """Return what follows the version of a client's certificate; "" without a key, or if it would be too large."""
+    """Return what follows the version of a client's CAs; "" without a key, or if it would be too large."""
     content = base64.b64encode(zlib.compress(pack(subject))).decode()
     if key is None or len(content) > MAX_TICKET:
         return ""
@@ -75,7 +75,7 @@ def issue_ticket(subject: Subject, client: str, key: bytes | None) -> str:
 
 
 def read_ticket(version: str, client: str, signer: Signer) -> Subject | None:
-    """Return the subject in the version of a certificate, if it was issued to this client."""
+    """Return the subject in the version of some CAs, if it was issued to this client."""
     _, _, ticket = version.partition(_SEPARATOR)
     signature, _, content = ticket.partition(_SEPARATOR)
     if not content or len(content) > MAX_TICKET or not signer.is_genuine(client + content, signature):

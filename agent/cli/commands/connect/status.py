@@ -102,6 +102,6 @@ def _summarize(listing: dict[str, Any]) -> str:
     total, counts = listing["Total"], Counter(row["State"] for row in listing["Proxies"] if row["State"] != "current")
     if not total:
         return "No proxy is registered."
-    text = f"{total - counts.total()} of {total} {'proxies are' if total > 1 else 'proxy is'} current"
+    text = f"{total - counts.total()} of {total} proxies are current"
     text += "".join(f", {count} {state}" for state, count in sorted(counts.items()))
     return text + ("; this token may not see the others." if listing["IsFiltered"] else ".")

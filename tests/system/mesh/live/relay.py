@@ -50,5 +50,7 @@ class Relay:
 
     def close(self) -> None:
         """Stop accepting connections, and close the open ones."""
+        with contextlib.suppress(OSError):
+            self._listening.shutdown(socket.SHUT_RDWR)  # Closing alone does not wake the thread that accepts.
         self._listening.close()
         self.cut()
