@@ -80,7 +80,7 @@ from model.metrics import Metrics
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
-from model.structs.proxy_status import CLIENT_REPORT_INTERVAL, REPORT_QUERY, SERVER_REPORT_INTERVAL
+from model.structs.proxy_status import REPORT_QUERY
 from rpc.addresses import has_ipv6
 from rpc.grpc.server import Method, coroutine
 from rpc.long_poll import LongPoll
@@ -346,9 +346,9 @@ class Agent:
 
         find_key = (lambda: server.proxy_key) if server is not None else None
         monitor = ProxyMonitor(self.proxies, self.all_proxies, self.local, self.data.path, list_tokens, find_key)
-        interval = CLIENT_REPORT_INTERVAL if server is None else SERVER_REPORT_INTERVAL
+        node, is_server = self.config.node_name, server is not None
         return monitor, StatusReporter(
-            monitor, self.delegate, self.config.node_name, lambda: list_tokens()[0], interval, list_registration_queries
+            monitor, self.delegate, node, lambda: list_tokens()[0], is_server, list_registration_queries
         )
 
     def _has_namespaces(self) -> bool:

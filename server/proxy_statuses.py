@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from model.names import NodeName
+from model.names import NodeName, ServiceName
 from model.namespaces import Stored, stored
 from model.structs.proxy_status import ProxyAddress, ProxyStatus, SyncState, WantedIndex
 
 ProxyKey = tuple[NodeName, str, Stored]
-"""The node, the ID in lower case, and the namespace of a proxy."""
+"""The node, the ID, and the namespace of a proxy."""
 PROXY_KEY = "lictor-proxy-key"
 """The system metadata with the secret for `mesh.signatures`."""
 WANTED_TTL = 30.0
@@ -20,7 +21,14 @@ MAX_WANTED = 64
 
 def key_of(node: str, proxy_id: str, namespace: Stored) -> ProxyKey:
     """Return the key of a proxy."""
-    return NodeName(node), proxy_id.lower(), namespace
+    return NodeName(node), proxy_id, namespace
+
+
+class Silence(NamedTuple):
+    """Since when no agent has reported a registered proxy, and whether it may have missed a denial meanwhile."""
+
+    since: float
+    may_admit_denied: bool = False
 
 
 @dataclass(slots=True)
@@ -48,13 +56,11 @@ class ProxyStatusTable:
 
     def clear(self) -> None:
         """Forget everything, at the start of a leadership."""
-        self.started_at = self.clock()
         self.reporters: dict[NodeName, Reporter] = {}
         self._by_proxy: dict[ProxyKey, list[Reporter]] = {}
         self._wanted: dict[str, tuple[int, float]] = {}
         """By service in lower case, or "" for all: an index, and when that was last asked for."""
-        self.unheard: dict[ProxyKey, tuple[float, bool]] = {}
-        """The Pods' proxies that no server reports: since when, and whether they may have missed a denial."""
+        self.unheard: dict[ProxyKey, Silence] = {}
         self.counts: dict[str, int] = {}
         """The number of proxies by state, as of the leader's last look."""
         self.admitting_denied = 0
@@ -86,7 +92,9 @@ class ProxyStatusTable:
         reporter.departed.pop(key, None)
         if status.state == SyncState.DISCONNECTED and key[0] != NodeName(reporter.name):
             reporter.departed[key] = ProxyAddress(status.node, status.id, key[2])
-        was_diverted = (earlier is not None and earlier.is_diverted) or self.unheard.get(key, (0.0, False))[1]
+        was_diverted = (earlier is not None and earlier.is_diverted) or self.unheard.get(
+            key, Silence(0.0)
+        ).may_admit_denied
         if was_diverted or any(other.rows[key].is_diverted for other in self._by_proxy[key]):
             self.has_news.set()
 
@@ -108,7 +116,7 @@ class ProxyStatusTable:
 
     def want_index(self, service: str, index: int) -> None:
         """Have the proxies of a service, or all, confirmed up to an index."""
-        service = service.lower() if len(self._wanted) < MAX_WANTED else ""
+        service = ServiceName(service) if len(self._wanted) < MAX_WANTED else ""
         earlier, _ = self._wanted.get(service, (0, 0.0))
         self._wanted[service] = max(index, earlier), self.clock()
         if index > earlier:

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from agent.proxies.monitoring.links import UP_TO_DATE, Observation, observe_delivery, observe_snapshot
+from agent.proxies.monitoring.links import UP_TO_DATE, Observation, Progress, observe_snapshot
 from agent.proxies.monitoring.monitor import ProxyMonitor
 from agent.proxies.monitoring.records import ProxyRecord
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind
@@ -32,6 +32,8 @@ class BuiltInLink:
         self.timer: asyncio.TimerHandle | None = None
         self._acknowledged: Snapshot | None = None
         self._has_newest = False
+        self._progress, self._answers = Progress(), 0
+        self._version = ""
         self._closed: Mapping[str, int] = {}
         self._closed_ports: Collection[int] = ()
         """Those that the proxy says it has closed."""
@@ -40,9 +42,10 @@ class BuiltInLink:
     def handles(self) -> Sequence[ProxySnapshotHandle]:
         return (self.handle,)
 
-    def note_request(self, closed_ports: Collection[int]) -> None:
-        """Note the ports that the proxy has closed."""
-        self._closed_ports = closed_ports
+    def note_request(self, version: str, closed_ports: Collection[int]) -> None:
+        """Note the version of the snapshot that the proxy has, and the ports that it has closed."""
+        self._answers += version != self._version
+        self._version, self._closed_ports = version, closed_ports
 
     def note_snapshot(self, snapshot: Snapshot, is_acknowledged: bool) -> None:
         """Note the newest snapshot, and whether the proxy's request shows that it has that."""
@@ -51,8 +54,7 @@ class BuiltInLink:
             self._acknowledged = snapshot
 
     def observe(self, now: float) -> Observation:
-        composed = observe_snapshot(self.handle, now)
-        return composed if self._has_newest else observe_delivery(composed, 0.0)
+        return self._progress.observe(observe_snapshot(self.handle, now), self._has_newest, self._answers, now)
 
     def list_rules(self) -> ListenerRules | None:
         if self._acknowledged is None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec.structs import replace
 
-from agent.proxies.monitoring.links import UP_TO_DATE, Observation, observe_delivery, observe_refusal, observe_snapshot
+from agent.proxies.monitoring.links import UP_TO_DATE, Observation, Progress, observe_refusal, observe_snapshot
 from agent.proxies.monitoring.monitor import ProxyMonitor
 from agent.proxies.monitoring.records import ProxyRecord
 from agent.proxies.monitoring.subjects import DataPlane, Subject, issue_ticket, read_ticket
@@ -31,8 +31,7 @@ class EnvoyStream(Protocol):
     delta: DeltaStream
     history: "ChainHistory"
     problems: dict[str, str]
-    owing_since: float | None
-    """Since when Envoy has owed an acknowledgement without sending any, in the time of the event loop."""
+    answers: int
 
     @property
     def is_delivered(self) -> bool:
@@ -45,12 +44,13 @@ class EnvoyStream(Protocol):
 class _Link:
     """Implements `agent.proxies.monitoring.links.ProxyLink`."""
 
-    __slots__ = ("_ticket", "closed", "owner", "proxy", "record", "stream")
+    __slots__ = ("_progress", "_ticket", "closed", "owner", "proxy", "record", "stream")
 
     def __init__(self, stream: EnvoyStream, owner: str, proxy: ServedProxy) -> None:
         self.stream, self.owner, self.proxy = stream, owner, proxy
         self.record: ProxyRecord
         self.closed: Mapping[str, int] = {}
+        self._progress = Progress()
         self._ticket: tuple[Subject, bytes | None, str] | None = None
         """The last one, after what it was made of."""
 
@@ -76,9 +76,7 @@ class _Link:
         if stream.problems and composed.delivery is not Delivery.STALLED and (rejection := self._find_rejection()):
             ports = stream.history.list_closed_ports(self.owner)
             return Observation(composed.standing, Delivery.REJECTED, rejection, ports)
-        if stream.is_delivered:
-            return composed
-        return observe_delivery(composed, now - (stream.owing_since or now))
+        return self._progress.observe(composed, stream.is_delivered, stream.answers, now)
 
     def _find_rejection(self) -> str:
         for kind, reason in self.stream.problems.items():
@@ -183,11 +181,13 @@ class EnvoyLinks:
         for link in self._links.values():
             self._monitor.watch(link.record)
 
-    def list_closed(self) -> Set[str]:
-        """Return the listeners that Envoy must not have. A proxy whose snapshot is up to date gets that instead."""
+    def list_closed(self, has_snapshots: bool) -> Set[str]:
+        """Return the listeners that Envoy must not have. A snapshot that is up to date is sent instead."""
         closed: set[str] = set()
         for link in self._links.values():
-            if link.closed and link.observe_composition(asyncio.get_running_loop().time()) is not UP_TO_DATE:
+            if not link.closed:
+                continue
+            if not has_snapshots or link.observe_composition(asyncio.get_running_loop().time()) is not UP_TO_DATE:
                 closed.update(link.closed)
         return closed
 

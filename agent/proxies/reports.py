@@ -219,6 +219,9 @@ class ProxyInspector:
 
     async def _report_proxy(self, key: ScopedID, service: NodeService, query: facts.ProxyQuery) -> facts.ProxyReport:
         state, snapshot = self._inspect(key)
+        if query.called and state.problems:  # Only the first may fit into a response.
+            called = naming.split_label(query.called)[0]
+            state = msgspec.structs.replace(state, problems=sorted(state.problems, key=lambda text: called not in text))
         node = self._registry.catalogued.node_of(key)
         timeout = Settings(service.proxy.config, "", lambda _: None).milliseconds("local_request_timeout_ms")
         report = facts.ProxyReport(node=node or self._node, id=service.id, state=state, request_timeout=timeout)

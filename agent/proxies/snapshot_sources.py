@@ -1,6 +1,8 @@
 """The proxies that one Envoy represents: one service's proxy, all sidecars of a host, or those of a node's Pods."""
 
 import contextlib
+import math
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import ClassVar, NamedTuple, Protocol
 
@@ -16,6 +18,8 @@ from model.kinds import CONNECT_PROXY
 from model.scoped_ids import ScopedID
 from model.structs.catalog import ServiceRef
 
+START_TIMEOUT = 5.0
+"""Seconds for which a running Envoy's sidecars wait for one that has no snapshot; a denial may be waiting, too."""
 _HOPELESS = (Standing.REFUSED, Standing.WITHDRAWN)
 
 
@@ -124,9 +128,16 @@ class HostSidecarsSource:
     """Every sidecar that is registered with this agent, in any namespace."""
 
     networks: ClassVar[Mapping[str, Network]] = {}
-    undecided: ClassVar[Collection[str]] = ()
 
-    def __init__(self, snapshots: ProxySnapshots, registered: ProxyRegistry, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        snapshots: ProxySnapshots,
+        registered: ProxyRegistry,
+        on_change: Callable[[], None],
+        is_running: bool = False,
+    ) -> None:
+        """An Envoy that `is_running` has reconnected. One that is starting may take the place of another."""
+        self._deadline = time.monotonic() + START_TIMEOUT if is_running else math.inf
         self._proxy_snapshots = snapshots
         self._registered = registered
         self._on_change = on_change
@@ -155,6 +166,15 @@ class HostSidecarsSource:
         self.version += 1
         self._on_change()
 
+    @property
+    def undecided(self) -> Collection[str]:
+        """See `SnapshotSource`."""
+        return [
+            naming.service_label(*key)
+            for key, (handle, _) in self._sidecars.items()
+            if handle.snapshot is None and FEEDS[handle.standing] is not Feed.REMOVAL
+        ]
+
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Snapshots that the token does not allow are omitted; if it allows none, this raises."""
         available = {
@@ -164,8 +184,9 @@ class HostSidecarsSource:
         }
         # Registrations from files outlive their namespace, and must not hold up those of the others.
         handles = (handle for handle, _ in self._sidecars.values())
-        if not self._complete and not all(item.snapshot or item.standing in _HOPELESS for item in handles):
-            return None  # A running Envoy would lose its resources for the other sidecars.
+        is_patient = not self._complete and time.monotonic() < self._deadline
+        if is_patient and not all(item.snapshot or item.standing in _HOPELESS for item in handles):
+            return None
         self._complete = True
         allowed, denied = {}, None
         for label, snapshot in available.items():

@@ -9,6 +9,7 @@ import importlib
 import logging
 import time
 import uuid
+import weakref
 from collections.abc import Callable, Collection, Mapping, Set
 from functools import cache, partial
 from types import ModuleType
@@ -75,7 +76,7 @@ class DeltaXdsStream:
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
         *("__weakref__", "_is_host", "_access", "history", "node", "_client", "_links", "_denial_timer"),
-        *("owing_since", "_has_secrets", "_closed"),
+        *("answers", "_has_secrets", "_closed"),
     )
 
     def __init__(self, xds_server: "XdsServer", call: Call) -> None:
@@ -114,7 +115,8 @@ class DeltaXdsStream:
         self._closed: Set[str] | None = _NO_NAMES
         """The listeners that its last target leaves out on the monitor's word; None after a namespace's removal."""
         self._denial_timer: asyncio.TimerHandle | None = None
-        self.owing_since: float | None = None
+        self.answers = 0
+        """How many responses Envoy has acknowledged or rejected."""
 
     @property
     def host(self) -> str:
@@ -288,7 +290,8 @@ class DeltaXdsStream:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
         snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if self._is_host:
-            return HostSidecarsSource(snapshots, self._xds_server.registered, weakly(self._on_change))
+            is_running = bool(self._decode(self._unread[0]).initial_resource_versions)
+            return HostSidecarsSource(snapshots, self._xds_server.registered, weakly(self._on_change), is_running)
         key, host = ScopedID(node.id, namespace), fields["node_name"].string_value
         pod, catalogued = fields[POD].string_value, self._xds_server.catalogued
         is_remote = bool(host) and not snapshots.is_registered(key)
@@ -346,7 +349,7 @@ class DeltaXdsStream:
     def _note_request(self, request: Request) -> None:
         """Tell the monitor what a request shows."""
         if request.nonce:
-            self.owing_since = None
+            self.answers += 1
         if self._links is None:
             return
         if request.kind == SECRET and not self._has_secrets:
@@ -384,8 +387,7 @@ class DeltaXdsStream:
             log.exception("cannot create the resources of a proxy: proxy=%s", self._label)
         self._stop_awaiting_ack()
         if self.delta.is_waiting:
-            now = self._xds_server.ack_timeouts.start(self)
-            self.owing_since = self.owing_since or now
+            self._xds_server.ack_timeouts.start(self)
         if self._denial_timer is None and self.delta.has_waiting_denial:
             self._denial_timer = asyncio.get_running_loop().call_later(DENIAL_DELAY, self._hurry_denials)
         if self.delta.has_rejections and self._retry_timer is None:  # Even under constant updates.
@@ -408,8 +410,12 @@ class DeltaXdsStream:
             if links is not None:
                 if not links or self._hosted is not None:
                     links.update(source.list_proxies(self._client, authorizer))
-                resources, self._closed = links.add_tickets(resources), links.list_closed() or _NO_NAMES
-            is_undecided = _match_owners(undecided) if (undecided := source.undecided) else is_never_undecided
+                resources, self._closed = (
+                    links.add_tickets(resources),
+                    links.list_closed(has_snapshots=True) or _NO_NAMES,
+                )
+            undecided = source.undecided
+            is_undecided = _match_owners(undecided, weakref.proxy(self.history)) if undecided else is_never_undecided
             if closed := self._closed:
                 listeners = {name: item for name, item in resources[LISTENER].items() if name not in closed}
                 resources, is_undecided = {**resources, LISTENER: listeners}, _except(closed, is_undecided)
@@ -426,7 +432,7 @@ class DeltaXdsStream:
 
     def _keep_all_but_closed(self) -> bool:
         """Leave Envoy what it has, except the listeners that the monitor has closed; returns whether there are any."""
-        closed = self._links.list_closed() if self._links is not None else _NO_NAMES
+        closed = self._links.list_closed(has_snapshots=False) if self._links is not None else _NO_NAMES
         if closed and (closed != self._closed or self._version):
             self._closed, self._version = closed, 0
             self.delta.set_target(_NO_RESOURCES, _except(closed, lambda name: True))
@@ -555,7 +561,7 @@ class DeltaXdsStream:
                 await self._link_as_refused(error)
                 if await self._withdraw_deleted_namespaces():
                     await asyncio.sleep(WITHDRAWAL_TIME)
-                elif self._links is not None and self._links.list_closed():
+                elif self._links is not None and self._links.list_closed(has_snapshots=False):
                     self.refresh()
                     await _wait_until(lambda: not self.due and self.delta.is_delivered, REFUSAL_STEP)
         finally:
@@ -627,10 +633,17 @@ def _except(names: Set[str], is_undecided: Callable[[str], bool]) -> Callable[[s
     return lambda name: name not in names and is_undecided(name)
 
 
-def _match_owners(proxies: Collection[str]) -> Callable[[str], bool]:
+def _match_owners(proxies: Collection[str], history: "ChainHistory") -> Callable[[str], bool]:
     """Return a function that tells whether the resource with a name may belong to one of some proxies."""
     owners = frozenset(map(naming.owner_name, proxies))
-    return lambda name: naming.owner_of(name) in owners or naming.is_module_filter(name)
+
+    def is_undecided(name: str) -> bool:
+        owner = naming.owner_of(name)
+        if owner != name:
+            return owner in owners
+        return naming.is_module_filter(name) or history.may_own(owners, name)  # A host's listeners name no owner.
+
+    return is_undecided
 
 
 def strip_port(client: str) -> str:

@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import Mapping, Sequence
 
-from agent.proxies.monitoring.links import UP_TO_DATE, Observation, observe_delivery, observe_refusal, observe_snapshot
+from agent.proxies.monitoring.links import UP_TO_DATE, Observation, Progress, observe_refusal, observe_snapshot
 from agent.proxies.monitoring.monitor import ProxyMonitor
 from agent.proxies.monitoring.records import ProxyRecord
 from agent.proxies.snapshot_handle import ProxySnapshotHandle
@@ -28,6 +28,7 @@ class ProgramLink:
 
     def __init__(self, program: GrpcProgram) -> None:
         self._program = program
+        self._progress = Progress()
         self.refusal = ""
 
     @property
@@ -41,12 +42,10 @@ class ProgramLink:
         observations = [observe_snapshot(handle, now) for handle in program.handles]
         stalled = [item for item in observations if item.delivery is Delivery.STALLED]
         composed = next((item for item in (*stalled, *observations) if item is not UP_TO_DATE), UP_TO_DATE)
-        for reason in (reason for stream in program.streams for reason in stream.rejections.values()):
-            if not stalled:
-                return composed._replace(delivery=Delivery.REJECTED, reason=f"gRPC rejects a resource: {reason}")
-        if program.is_delivered:
-            return composed
-        return observe_delivery(composed, now - min(stream.owing_since or now for stream in program.streams))
+        rejection = next((reason for stream in program.streams for reason in stream.rejections.values()), "")
+        if rejection and not stalled:
+            return Observation(composed.standing, Delivery.REJECTED, f"gRPC rejects a resource: {rejection}")
+        return self._progress.observe(composed, program.is_delivered, program.answers, now)
 
     def list_rules(self) -> ListenerRules | None:
         return self._program.acknowledged_rules

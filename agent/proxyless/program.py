@@ -37,8 +37,6 @@ class ProgramStream(Protocol):
 
     rejections: dict[ResourceKey, str]
     is_over_limit: bool
-    owing_since: float | None
-    """Since when the library has owed an acknowledgement, in the time of the event loop."""
 
     @property
     def is_delivered(self) -> bool:
@@ -101,6 +99,8 @@ class GrpcProgram:
         self.handles: set[ProxySnapshotHandle] = set()
         self.acknowledged_rules: ListenerRules | None = None
         """Those of its servers, when its libraries had last answered everything."""
+        self.answers = 0
+        """How many requests its libraries have sent."""
         self.on_acknowledged: Callable[[], None] = lambda: None
         self._closed_ports = frozenset[int]()
         self._translations = 0

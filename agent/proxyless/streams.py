@@ -52,7 +52,6 @@ class _ProgramHandler:
         self._program, self._call, self._on_close = program, call, on_close
         self.rejections: dict[ResourceKey, str] = {}
         self.is_over_limit = False
-        self.owing_since: float | None = None
         self._is_due = asyncio.Event()
         self._tasks = Tasks(log)
         self._tasks.run("serving a gRPC program", self._serve())
@@ -114,7 +113,7 @@ class DiscoveryStream(_ProgramHandler):
             peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
             self._process = ListenerKey("", peers, f"{request.node.user_agent_name} {request.node.user_agent_version}")
         self._world.receive(request)
-        self.owing_since = None
+        self._program.answers += 1
         self.wake()
 
     async def _send_changes(self) -> None:
@@ -128,7 +127,6 @@ class DiscoveryStream(_ProgramHandler):
                 self._watched[key] = listener
         for response in list(self._world.responses({key.name: x.resources for key, x in self._watched.items()})):
             self._call.send(response)
-            self.owing_since = self.owing_since or asyncio.get_running_loop().time()
             await self._call.drain()
         state = self._world.rejections, len(self._watched) < len(keys)
         if state != (self.rejections, self.is_over_limit):

@@ -19,7 +19,7 @@ from mesh.snapshot.dependencies import Intentions, Rules
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CRITICAL
-from model.names import NodeName
+from model.names import NodeName, ServiceName
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.proxy_status import (
@@ -30,7 +30,7 @@ from model.structs.proxy_status import (
     SyncState,
 )
 from server.endpoints.mesh.proxy_statuses import ListedProxy, StatusView
-from server.proxy_statuses import ProxyKey
+from server.proxy_statuses import ProxyKey, Silence
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -56,6 +56,7 @@ class ProxyWatch:
         """By agent: when it may be asked again, the pause before that, and the index that it was asked for."""
         self._rules: dict[Intentions, Rules] = {}
         self._rules_index = -1
+        self._looked_at = self._table.clock()
         self._revoked_at: dict[Intentions, float] = {}
         """For the services of Pods, when a right may last have been taken away."""
 
@@ -81,7 +82,7 @@ class ProxyWatch:
             tasks.run("asking for reports on proxies", self._ask(agents))
         table.counts = Counter(item.status.state for item in proxies)
         table.admitting_denied = sum(item.status.admits_denied for item in proxies)
-        await self._follow_unheard([item for item in proxies if _is_pod(item.registration)])
+        await self._follow_unheard(proxies)
         for item in proxies:
             is_decided = item.reporter is not None or item.status.is_diverted  # Silence takes no check away.
             if item.registration is not None and is_decided and item.status.is_diverted != self._has_check(item):
@@ -102,13 +103,13 @@ class ProxyWatch:
                 agents = [item.key[0]] if view.is_alive(item.key[0]) else view.servers
                 needed.update((name, 0) for name in agents if name not in needed and not view.has_reported(name))
             elif wanted and item.status.state != SyncState.DISCONNECTED:
-                index = max(wanted.get("", 0), wanted.get(item.status.service.lower(), 0))
+                index = max(wanted.get("", 0), wanted.get(ServiceName(item.status.service), 0))
                 if index > item.status.index:
                     needed[NodeName(item.reporter.name)] = max(index, needed.get(NodeName(item.reporter.name), 0))
         now, chosen = self._table.clock(), []
         self._asked = {name: asked for name, asked in self._asked.items() if name in needed}
         for name, index in needed.items():
-            next_time, pause, asked_index = self._asked.get(name, (now, 0.0, index))
+            next_time, pause, asked_index = self._asked.get(name) or (now, 0.0, index)
             if now >= next_time or index > asked_index:
                 pause = HURRIED_INTERVAL if index else min(max(2 * pause, HURRIED_INTERVAL), MAX_ASKING_PAUSE)
                 self._asked[name] = now + pause, pause, index
@@ -123,21 +124,27 @@ class ProxyWatch:
         except GossipError:  # The names are too long.
             await self._context.query(REPORT_QUERY, b"", None)
 
-    # Pods that no server knows
+    # Proxies that no agent reports
 
-    async def _follow_unheard(self, pods: Collection[ListedProxy]) -> None:
-        """Find the Pods that were lost with their server. What they admit is unknown, so any later denial counts."""
-        table, now = self._table, self._table.clock()
-        await self._follow_rules({self._name_rules(item.registration) for item in pods if item.registration})
-        unheard: dict[ProxyKey, tuple[float, bool]] = {}
-        for item in pods:
-            if item.reporter is None and item.registration is not None:
-                first_guess = min((other.heard_at for other in table.list_reporters(item.key)), default=now - INTERVAL)
-                since, _ = table.unheard.get(item.key, (first_guess, False))
-                has_missed = self._revoked_at.get(self._name_rules(item.registration), since) > since
+    async def _follow_unheard(self, proxies: Collection[ListedProxy]) -> None:
+        """Note since when proxies are in no report. What a lost Pod admits is unknown, so any later denial counts."""
+        table, now, slices = self._table, self._table.clock(), Slices()
+        unheard: dict[ProxyKey, Silence] = {}
+        pods: dict[ProxyKey, Intentions] = {}
+        for item in proxies:
+            if item.registration is not None and POD_UID in (item.registration.meta or ()):
+                pods[item.key] = self._name_rules(item.registration)
+            if slices.is_over:
+                await slices.pause()
+        await self._follow_rules(set(pods.values()))
+        for item in proxies:
+            if item.reporter is None:
+                first_guess = min((other.heard_at for other in table.list_reporters(item.key)), default=self._looked_at)
+                since = table.unheard.get(item.key, Silence(first_guess)).since
+                has_missed = item.key in pods and self._revoked_at.get(pods[item.key], since) > since
                 is_lost = item.status.state == SyncState.DISCONNECTED and now > since + UNHEARD_TIMEOUT
-                unheard[item.key] = since, is_lost and has_missed
-        table.unheard = unheard
+                unheard[item.key] = Silence(since, is_lost and has_missed)
+        table.unheard, self._looked_at = unheard, now
 
     def _name_rules(self, proxy: NodeService) -> Intentions:
         place = (proxy.meta or {}).get(KUBERNETES_NAMESPACE, "")
@@ -199,10 +206,6 @@ class ProxyWatch:
                 skip_node_update=True,
             )
             await propose(context, CommandType.REGISTER, request)
-
-
-def _is_pod(registration: NodeService | None) -> bool:
-    return registration is not None and POD_UID in (registration.meta or ())
 
 
 def _takes_right_away(key: Intentions, earlier: Rules, later: Rules) -> bool:

@@ -81,10 +81,26 @@ def _observe_wait(handle: ProxySnapshotHandle, seconds: float) -> Observation:
     return Observation(handle.standing, delivery, f"the agent is waiting for {next(iter(sources), 'the servers')}")
 
 
-def observe_delivery(composed: Observation, seconds: float) -> Observation:
-    """Return the state of a link whose proxy has owed an acknowledgement for some seconds without sending any."""
-    if seconds > STALL_TIMEOUT:
-        return composed._replace(delivery=Delivery.STALLED, reason="it is connected, but acknowledges nothing")
-    if composed.delivery is not Delivery.ACKNOWLEDGED:
-        return composed
-    return composed._replace(delivery=Delivery.UNDER_WAY, reason="it has not acknowledged the last change yet")
+class Progress:
+    """Tells a slow proxy from one that is stuck."""
+
+    __slots__ = ("_answers", "_since")
+
+    def __init__(self) -> None:
+        self._answers = 0
+        self._since: float | None = None
+        """Since when something has been undelivered, and the proxy has not answered."""
+
+    def observe(self, composed: Observation, is_delivered: bool, answers: int, now: float) -> Observation:
+        """Return the state of a link, given that of its snapshot. `answers` counts those of the proxy."""
+        if is_delivered:
+            self._since = None
+            return composed
+        if self._since is None or answers != self._answers:
+            self._since, self._answers = now, answers
+        is_stalled = now > self._since + STALL_TIMEOUT
+        if composed.delivery is not Delivery.ACKNOWLEDGED:
+            return composed._replace(delivery=Delivery.STALLED) if is_stalled else composed
+        if is_stalled:
+            return Observation(composed.standing, Delivery.STALLED, "it is connected, but acknowledges no change")
+        return Observation(composed.standing, Delivery.UNDER_WAY, "it has not acknowledged the last change yet")

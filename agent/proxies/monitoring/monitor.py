@@ -25,9 +25,10 @@ from eventloop.fairness import Slices
 from eventloop.imports import import_in_thread
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
+from mesh.services.native import is_grpc_program
 from mesh.signatures import Signer
 from model.acl.authorizer import ALLOW_ALL
-from model.kinds import CRITICAL
+from model.kinds import CRITICAL, PROXY_KINDS
 from model.scoped_ids import ScopedID, service_key
 from model.structs.catalog import HealthCheck
 from model.structs.proxy_status import (
@@ -154,6 +155,11 @@ class ProxyMonitor:
         self._needs_saving |= not record.subject.node
 
     # For reports
+
+    @property
+    def has_registrations(self) -> bool:
+        """Whether a proxy or a gRPC program is registered with this agent."""
+        return any(item.kind in PROXY_KINDS or is_grpc_program(item) for item in self._local.services.values())
 
     def list_records(self) -> list[ProxyRecord]:
         """Return all records."""

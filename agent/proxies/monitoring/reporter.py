@@ -20,6 +20,7 @@ from model.errors import AccessDenied, RpcError, UnknownMethod
 from model.structs.proxy_status import (
     CLIENT_REPORT_INTERVAL,
     MAX_ROWS,
+    SERVER_REPORT_INTERVAL,
     ProxyAddress,
     ProxyStatus,
     ProxyStatusAnswer,
@@ -38,7 +39,7 @@ CONFIRMATION_TIMEOUT = 20.0
 
 
 class StatusReporter:
-    """Sends one report at a time. An agent without proxies sends none unless the leader asks."""
+    """Sends one report at a time. A client without proxies sends none; a server does once the leader has asked."""
 
     def __init__(
         self,
@@ -46,22 +47,22 @@ class StatusReporter:
         caller: Caller,
         node: str,
         find_token: Callable[[], str],
-        interval: float,
+        is_server: bool,
         list_registration_queries: Callable[[], Iterable[LongPoll[Any]]],
     ) -> None:
-        """`interval` is in seconds. `list_registration_queries` returns those that keep registrations up to date."""
+        """`list_registration_queries` returns those that keep registrations up to date."""
         self._monitor, self._caller, self._node, self._find_token = monitor, caller, node, find_token
-        self._interval = interval
+        self._is_server = is_server
         self._list_registration_queries = list_registration_queries
         self._series = ""
         """Empty until the leader has accepted a first report."""
         self._sent: dict[ProxyAddress, ProxyStatus] = {}
-        self._is_asked = False
+        self._was_asked = False
         self._confirmation: asyncio.Task[None] | None = None
 
     def report_soon(self) -> None:
         """Handle the leader's request for a report."""
-        self._is_asked = True
+        self._was_asked = True
         self._monitor.changes.advance()
 
     async def run(self) -> None:
@@ -72,10 +73,11 @@ class StatusReporter:
             while True:
                 if version != changes.version:
                     version, statuses = changes.version, await self._collect()
-                pause = self._interval * random.uniform(0.8, 1.0)
+                interval = SERVER_REPORT_INTERVAL if self._is_server else CLIENT_REPORT_INTERVAL
+                pause = interval * random.uniform(0.8, 1.0)
                 try:
-                    if statuses or self._sent or self._is_asked:
-                        self._is_asked = False
+                    is_wanted = self._was_asked and (self._is_server or self._monitor.has_registrations)
+                    if statuses or self._sent or is_wanted:
                         await self._report(statuses, tasks)
                     backoff.reset()
                     last_error = ""

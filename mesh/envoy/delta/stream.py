@@ -159,10 +159,14 @@ class DeltaStream:
         is_answered = not (state.pending_nonce or state.earlier_responses or listener.name in state.rejected)
         return is_answered and self.has_sent(listener)
 
+    def find_listener_version(self, name: str) -> str:
+        """Return the version of a listener that Envoy has, or was sent; "" if there is none."""
+        return self._subscriptions[LISTENER].version(name) or ""
+
     def list_held_listeners(self) -> dict[str, str]:
         """Return the versions of the listeners that Envoy may have, including those whose removal is unanswered."""
         state, revocations = self._subscriptions[LISTENER], self._revocations[LISTENER]
-        held = {name: state.version(name) or "" for name in state.list_present() - revocations.removed}
+        held = {name: self.find_listener_version(name) for name in state.list_present() - revocations.removed}
         return held | {name: _UNKNOWN for name in revocations.list_removals() if name not in held}
 
     def list_rejected(self, kind: str) -> Collection[str]:

@@ -277,6 +277,12 @@ class ChainHistory:
             return None
         return listener.describe_held(listener.resource is not None and self._delta.has_accepted(listener.resource))
 
+    def may_own(self, owners: Set[str], name: str) -> bool:
+        """Return whether a listener may belong to one of some proxies. A custom one does not tell whose it is."""
+        if (listener := self._listeners.get(name)) is not None:
+            return listener.state.layout.owner in owners
+        return name not in self._epochs and not has_state(self._delta.find_listener_version(name))
+
     def is_rejected(self, kind: str, owner: str) -> bool:
         """Return whether an Envoy with several proxies may be rejecting a resource of one of them."""
         for name in self._delta.list_rejected(kind):

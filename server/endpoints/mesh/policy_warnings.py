@@ -47,6 +47,8 @@ class _Found(NamedTuple):
 async def list_warnings(context: Context, args: DCSpecificRequest) -> PolicyWarnings:
     """Return the first warnings about entries that the token may read."""
     authz = authorizer(context, args)
+    if not authz.allowed_some_anywhere("service", "read") and not authz.allowed("mesh", "read"):
+        return PolicyWarnings()  # The search is expensive.
     found = await _find_warnings(context.fsm.store)
     visible = [item.warning for item in found if all(can_read(authz, *key) for key in item.entries)]
     return PolicyWarnings(visible[:MAX_WARNINGS])

@@ -14,7 +14,7 @@ from mesh.services.sleep import is_stand_in
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.kinds import CRITICAL, PROXY_KINDS, SERF_HEALTH
-from model.names import NodeName
+from model.names import NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored
 from model.structs.catalog import NodeService
 from model.structs.proxy_status import (
@@ -29,7 +29,7 @@ from model.structs.proxy_status import (
     ProxyStatusReport,
     SyncState,
 )
-from server.proxy_statuses import ProxyKey, Reporter, key_of
+from server.proxy_statuses import ProxyKey, Reporter, Silence, key_of
 from server.query.authorizer import authorizer, is_foreign, scope
 from server.query.context import Context
 from server.query.registry import write
@@ -146,7 +146,7 @@ class StatusView:
         slices, listed = Slices(), set()
         for node, registration in self._list_registered(namespace):
             listed.add(key := key_of(node, registration.id, registration.namespace))
-            if not service or defaults_name(registration).lower() == service.lower():
+            if not service or ServiceName(defaults_name(registration)) == ServiceName(service):
                 yield self._describe(key, node, registration)
             if slices.is_over:
                 await slices.pause()
@@ -156,7 +156,7 @@ class StatusView:
             if (reporter := self._choose_reporter(key)) is not None:
                 status = reporter.rows[key]
                 matters = status.state != SyncState.DISCONNECTED or status.admits_denied
-                if matters and service.lower() in ("", status.service.lower()):
+                if matters and ServiceName(service) in ("", ServiceName(status.service)):
                     yield ListedProxy(key, status, None, reporter)
             if slices.is_over:
                 await slices.pause()
@@ -184,8 +184,8 @@ class StatusView:
                 status = replace(status, service=service)
             return ListedProxy(key, status, registration, reporter)
         state, reason = self._explain_silence(key, registration)
-        heard_at = max((item.heard_at for item in self._table.list_reporters(key)), default=self._table.started_at)
-        since, may_admit = self._table.unheard.get(key, (heard_at, False))
+        heard_at = max((item.heard_at for item in self._table.list_reporters(key)), default=self._now)
+        since, may_admit = self._table.unheard.get(key, Silence(heard_at))
         status = ProxyStatus(
             node=node,
             id=registration.id,

@@ -293,3 +293,34 @@ async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_wait
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert kept.snapshot.problems == ()
     agent.snapshots.close()
+
+
+async def test_a_denial_overtakes_an_upstream_that_gets_no_reply():
+    agent = Agent()
+    await agent.write(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "allow"}])
+    await agent.put("web", "10.0.0.2")
+    with agent.snapshots.track(ScopedID("web-sidecar-proxy")) as kept:
+        assert await kept.wait(0, 60)
+        agent.broken["DiscoveryChain.Get"] = NoLeader()
+        await agent.put("web", "10.0.0.2", Upstreams=[{"DestinationName": "db", "LocalBindPort": 80}])
+        await until_async(lambda: kept.waiting_since)
+        await agent.write(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "deny"}])
+        await until_async(lambda: kept.snapshot.listeners[0].chains[0].proxy.authorization.rules[0].action == "deny")
+        assert len(kept.snapshot.listeners) == 1 and agent.snapshots.is_busy(kept)
+    agent.snapshots.close()
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_the_sidecars_of_a_running_envoy_do_not_wait_for_one_without_a_snapshot(monkeypatch, is_running):
+    monkeypatch.setattr("agent.proxies.snapshot_sources.START_TIMEOUT", -1.0)
+    agent = Agent()
+    agent.awaiting_defaults.add(ScopedID("db-sidecar-proxy"))
+    await agent.put("web", "10.0.0.2")
+    await agent.put("db", "10.0.0.3")
+    changed = asyncio.Event()
+    source = HostSidecarsSource(agent.snapshots, agent, changed.set, is_running)
+    await changed.wait()
+    assert list(source.snapshots(ALLOW_ALL) or ()) == (["web-sidecar-proxy"] if is_running else [])
+    assert source.undecided == ["db-sidecar-proxy"]
+    source.close()
+    agent.snapshots.close()

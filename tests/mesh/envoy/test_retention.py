@@ -11,9 +11,10 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
-from mesh.envoy.resource import FILTER, LISTENER, ROUTES, SECRET
+from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
 from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
+from mesh.envoy.retention.excess import list_excessive
 from mesh.envoy.retention.guards import encode_empty_table
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.retention.table_marks import find_marked
@@ -671,3 +672,55 @@ async def test_connections_to_a_pods_other_ports_end_only_when_one_of_those_is_r
         Kind="workload-policy", Name="deny", Authorization={"Action": "deny", "Ports": ["9100"], "Rules": [{}]}
     )
     assert other_ports not in envoy.chains()
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_a_denial_overtakes_a_cluster_that_does_not_become_ready(protocol):
+    envoy = await start(protocol)
+    envoy.delta.receive(Request(CLUSTER))
+    await envoy.update()
+    envoy.proxy = await envoy.sidecar("web", Upstreams=[UPSTREAM, {"DestinationName": "far", "LocalBindPort": 9001}])
+    await envoy.prepare(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "deny"}])
+    assert [item.kind for item in envoy.delta.responses()] == [CLUSTER]  # Envoy does not acknowledge it.
+    assert envoy.delta.has_waiting_denial and not envoy.delta.responses()
+    envoy.delta.hurry_denials()
+    sent = [(item.kind, item.resources[0].name.partition(":")[0]) for item in envoy.delta.responses()]
+    assert sent == [*([(ROUTES, "public_listener")] if protocol == "http" else []), (LISTENER, "public_listener")]
+    assert not envoy.delta.has_waiting_denial and not envoy.delta.is_delivered
+
+
+async def test_a_grant_does_not_overtake_anything():
+    envoy = await start()
+    envoy.delta.receive(Request(CLUSTER))
+    await envoy.update()
+    envoy.proxy = await envoy.sidecar("web", Upstreams=[UPSTREAM, {"DestinationName": "far", "LocalBindPort": 9001}])
+    sources = [{"Name": name, "Action": "allow"} for name in ("shop", "till")]
+    await envoy.prepare(Kind="service-intentions", Name="web", Sources=sources)
+    assert envoy.delta.responses() and not envoy.delta.has_waiting_denial
+
+
+async def list_excess(envoy, held, **entry):
+    await envoy.write(**entry)
+    listeners = translate_snapshot(await envoy.compose(envoy.proxy), counts_traffic=True)[LISTENER]
+    excess = list_excessive(held, {name: item.layout for name, item in listeners.items()}, is_gateway=False)
+    return [name.partition(":")[0] for name in excess]
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_only_a_denial_makes_the_presented_rules_excessive(protocol):
+    envoy = await start(protocol)
+    envoy.reconnect()
+    held = envoy.history.list_held("", is_trusted=False)
+    sources = [{"Name": name, "Action": "allow"} for name in ("till", "shop")]
+    assert not await list_excess(envoy, held, **LOGS)
+    assert not await list_excess(envoy, held, Kind="service-intentions", Name="web", Sources=sources)
+    assert await list_excess(envoy, held, Kind="service-intentions", Name="web", Sources=sources[:1]) == [
+        "public_listener"
+    ]
+
+
+async def test_a_refused_envoy_cannot_present_rules_that_it_has_made_up():
+    envoy = await start()
+    envoy.signer = Signer(b"another key")
+    envoy.reconnect()
+    assert envoy.history.list_held("", is_trusted=True) and not envoy.history.list_held("", is_trusted=False)

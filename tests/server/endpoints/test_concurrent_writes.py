@@ -142,6 +142,7 @@ ELSEWHERE = {
     "Peering.ExchangeSecret": "one at a time: the secret of a token is good for the last who used it",
     "Coordinate.Update": "waits for the next batch, the last one counts",
     **dict.fromkeys(("Membership.ForceLeave", "Membership.Leave", "Membership.Report"), "never waits"),
+    **dict.fromkeys(("ProxyStatus.List", "ProxyStatus.Report"), "stores nothing"),
     "KVS.ApplyExpiring": "is KVS.Apply",
     "Namespace.Write": "replaces the whole, one at a time",
     "Operator.RetentionSet": "replaces the whole",

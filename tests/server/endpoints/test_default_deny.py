@@ -339,6 +339,8 @@ CASES: dict[str, list[Case]] = {
     "Traffic.Series": [Case(NOTHING, {"services": ["veiled"]})],
     "Traffic.Services": [Case(NOTHING)],
     "Traffic.Changes": [Case(NOTHING, {"since": 3600 * 10**9}), Case(NOTHING, {"ongoing": True})],
+    "ProxyStatus.List": [Case(NOTHING), Case(REFUSED, {"confirm": True})],
+    "ProxyStatus.Report": [Case(REFUSED, {"agent": OTHER})],
     "Membership.ForceLeave": [Case(REFUSED, {"node": OTHER})],
     "Membership.Leave": [Case(REFUSED, {"node": OTHER})],
     "Membership.List": [Case(NOTHING)],

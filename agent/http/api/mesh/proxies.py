@@ -228,7 +228,7 @@ async def _next_snapshot(
         link, closed_ports = BuiltInLink(handle), _read_closed_ports(request)
         if request.has("wait"):
             link = stack.enter_context(request.agent.built_in_links.track(client, proxy_id, handle))
-        link.note_request(closed_ports)
+        link.note_request(request.param("hash"), closed_ports)
         if own_token is not None:
             request.agent.proxies.use_own_token(handle, own_token)
         while not digest or digest == request.param("hash"):

@@ -108,7 +108,7 @@ class Datacenter(ExitStack):
             row = {**service, "ID": "pod-sidecar-proxy", "Meta": {"pod-uid": "1"}}
             self.put("catalog/register", {"Node": "k1", "Address": "127.0.0.1", "Service": row})
         else:
-            sidecar = {"Port": port, "Checks": [{"TTL": "1h", "Status": "passing"}]}
+            sidecar = {"Port": port, "Checks": [{"TCP": f"127.0.0.1:{behind}", "Interval": "1s"}]}
             body = {"Name": name, "Port": behind, "Connect": {"SidecarService": sidecar}}
             self.client.until(
                 lambda: not self.put("agent/service/register", body, self.client, self.tokens[name]["SecretID"])
@@ -142,7 +142,9 @@ class Datacenter(ExitStack):
         return {name for name in self.ports if self.get(f"health/connect/{name}?passing")}
 
     def describe(self):
-        return self.status().stdout + self.server.log.read_text()[-1000:] + self.client.log.read_text()[-1000:]
+        failing = [(row["CheckID"], row["Output"]) for row in self.get("health/state/critical")]
+        logs = (agent.log.read_text()[-1000:] for agent in (self.server, self.client))
+        return "\n".join((self.status().stdout, str(failing), *logs))
 
     def until(self, condition):
         return until(condition, 90, logs=self.describe)

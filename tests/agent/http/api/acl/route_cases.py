@@ -245,6 +245,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("PUT", "/v1/connect/intentions/exact"): [Case(NAMES, REFUSED, {"Action": "deny"})],
     ("DELETE", "/v1/connect/intentions/exact"): [Case(NAMES, REFUSED)],
     ("GET", "/v1/connect/intentions/match"): [Case("?by=destination&name=veiled", REFUSED)],
+    ("GET", "/v1/connect/proxies"): [Case("", NOTHING), Case("?confirm", REFUSED)],
     ("GET", "/v1/connect/policies"): [Case("?destination=veiled", REFUSED)],
     ("GET", "/v1/connect/intentions/check"): [Case(NAMES, REFUSED)],
     ("GET", "/v1/discovery-chain/"): [Case("veiled", REFUSED)],

@@ -1,0 +1,121 @@
+"""The leader joins the agents' reports with the catalog, and leads callers away from proxies that admit too much."""
+
+import logging
+
+import pytest
+
+from eventloop.tasks import Tasks
+from model.structs.acl import ACLNodeIdentity
+from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import SourceIntention
+from model.structs.proxy_status import ProxyAddress, ProxyStatus
+from server.leader.proxy_watch import UNHEARD_TIMEOUT, ProxyWatch
+from server.query.context import ServerMember
+from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
+
+POD = {"node": "k1", "id": "web-1", "service": "web"}
+
+
+class Leader:
+    """Of the servers s1 and s2, with one Pod."""
+
+    def __init__(self, server):
+        self.server, self.watch = server, ProxyWatch(server)
+
+    async def register(self, node, **fields):
+        await self.server.call("Catalog.Register", node=node, address="10.0.0.1", token=ROOT, **fields)
+
+    async def set_alive(self, node, is_alive=True):
+        check = HealthCheck(check_id="serfHealth", name="Serf", status="passing" if is_alive else "critical")
+        await self.register(node, check=check)
+        others = [member for member in self.server.members if member.name != node]
+        self.server.members = [*others, ServerMember(node, node, f"{node}:8300", "alive" if is_alive else "failed")]
+
+    async def allow(self, *names):
+        sources = [SourceIntention(name=name, action="allow") for name in names]
+        entry = ServiceIntentionsConfigEntry(kind="service-intentions", name="web", sources=sources)
+        await self.server.call("ConfigEntry.Apply", op="upsert", entry=entry, token=ROOT)
+
+    async def report(self, agent, *rows, token=ROOT):
+        proxies = [ProxyStatus(**POD | row) for row in rows]
+        fields = {"agent": agent, "series": "1", "is_first": True, "proxies": proxies, "token": token}
+        return await self.server.call("ProxyStatus.Report", **fields)
+
+    async def look(self):
+        async with Tasks(logging.getLogger()) as tasks:
+            await self.watch._look(tasks)
+
+    async def list(self, token=ROOT, **fields):
+        return (await self.server.call("ProxyStatus.List", token=token, **fields)).proxies
+
+    @property
+    def is_diverted(self):
+        return self.server.store.catalog.check("k1", "_proxy_outdated:web-1") is not None
+
+
+@pytest.fixture
+async def leader():
+    server = await acl_server()
+    server.members, server.management_secret = [], ROOT
+    server.proxy_statuses.clear()
+    made = Leader(server)
+    for name in ("s1", "s2"):
+        await made.set_alive(name)
+    proxy = ConnectProxyConfig(destination_service_name="web")
+    meta = {"pod-uid": "1"}
+    await made.register(
+        "k1", service=NodeService(kind="connect-proxy", id="web-1", service="p", port=1, proxy=proxy, meta=meta)
+    )
+    await made.allow("shop", "till")
+    return made
+
+
+async def test_the_server_with_the_connection_speaks_for_a_pod(leader):
+    assert [row.state for row in await leader.list()] == ["unknown"]
+    departed = {"state": "disconnected", "is_diverted": True}
+    assert not (await leader.report("s1", departed)).obsolete
+    await leader.look()
+    assert leader.is_diverted
+    await leader.report("s2", {"state": "current"})
+    assert (await leader.report("s1", departed)).obsolete == [ProxyAddress("k1", "web-1")]
+    await leader.look()
+    assert not leader.is_diverted and [(row.state, row.agent) for row in await leader.list()] == [("current", "s2")]
+
+
+@pytest.mark.parametrize(("callers", "is_diverted"), [(("shop", "till", "audit"), False), (("shop",), True)])
+async def test_a_pod_that_was_lost_with_its_server_is_diverted_by_a_later_denial(leader, callers, is_diverted):
+    await leader.report("s1", {"state": "current"})
+    await leader.look()
+    leader.server.now += 1
+    await leader.allow(*callers)
+    await leader.set_alive("s1", False)
+    for seconds, expected in ((1, False), (UNHEARD_TIMEOUT, False), (1, is_diverted)):
+        leader.server.now += seconds
+        await leader.report("s2")
+        await leader.look()
+        assert leader.is_diverted == expected
+    assert [(row.state, row.admits_denied) for row in await leader.list()] == [("disconnected", is_diverted)]
+    await leader.report("s2", {"state": "current"})
+    await leader.look()
+    assert not leader.is_diverted
+
+
+async def test_a_proxy_is_behind_until_it_has_confirmed_the_index(leader):
+    await leader.report("s1", {"state": "current"})
+    listing = await leader.server.call("ProxyStatus.List", token=ROOT, confirm=True, service="web")
+    assert [row.state for row in listing.proxies] == ["behind"]
+    (wanted,) = (await leader.report("s1", {"state": "current", "index": listing.index})).wanted
+    assert (wanted.index, wanted.service) == (leader.server.raft.applied_index, "web")
+    assert not await leader.list(confirm=True, index=listing.index, only_outdated=True)
+    assert "has not reached" in await refusal(leader.list(confirm=True, index=listing.index + 1))
+
+
+async def test_an_agent_reports_only_on_nodes_that_it_may_write(leader):
+    token = await leader.server.token(node_identities=[ACLNodeIdentity(node_name="s1", datacenter="dc1")])
+    await leader.report("s1", {"state": "disconnected", "is_diverted": True}, token=token.secret_id)
+    await leader.look()
+    assert not leader.is_diverted
+    assert "Permission denied" in await refusal(leader.report("s2", token=token.secret_id))
+    assert not await leader.list(token=token.secret_id), "it may not read the node k1"
+    assert "Permission denied" in await refusal(leader.list(token="", confirm=True))
