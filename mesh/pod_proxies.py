@@ -1,7 +1,8 @@
 """One Envoy for all Pods of a node: the messages from its relay to the agent that configures it.
 
 The relay forwards Envoy's messages, and in between declares which proxies that Envoy hosts. The first byte of a message
-distinguishes the two kinds. The agent's responses are for Envoy, and are forwarded unchanged.
+distinguishes the two kinds. The agent's responses are for Envoy, and are forwarded unchanged, except for its notices to
+the relay.
 """
 
 from typing import NamedTuple
@@ -14,7 +15,11 @@ from model.namespaces import Stored, is_valid_name, stored
 METHOD = "/lictor.mesh.PodProxies/DeltaAggregatedResources"
 MAX_PROXIES = 2000
 """Maximum proxies per Envoy; Kubernetes is designed for 110 Pods per node."""
+NOTICES_HEADER = "x-lictor-notices"
+"""The request header of a relay that understands notices. That of release 0.8 would pass them on to Envoy."""
 _ENVOY, _PROXIES = b"E", b"P"
+_NOTICE = b"\0"
+"""The first byte of a notice. No protobuf message begins with it."""
 
 
 class Network(NamedTuple):
@@ -48,6 +53,28 @@ class PodProxy(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def __repr__(self) -> str:  # Without the token.
         return f"PodProxy({self.label!r}, {self.node!r}, {self.network.path!r})"
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """A message from the agent to the relay."""
+
+    refused: list[str] = []
+    """The labels of the proxies whose tokens are refused. The agent repeats them for as long as that lasts."""
+
+
+def encode_refusals(labels: list[str]) -> bytes:
+    """Encode the notice that the tokens of some proxies are refused. Only for a relay that sent `NOTICES_HEADER`."""
+    return _NOTICE + msgspec.json.encode(Notice(labels))
+
+
+def decode_notice(response: bytes) -> Notice | None:
+    """Return the notice in a response of the agent; None if the response is for Envoy. An invalid one is empty."""
+    if not response.startswith(_NOTICE):
+        return None
+    try:
+        return msgspec.json.decode(response[1:], type=Notice)
+    except (ValueError, RecursionError):
+        return Notice()
 
 
 def wrap_envoy_message(message: bytes) -> bytes:

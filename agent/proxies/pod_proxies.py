@@ -103,6 +103,12 @@ class _Pod:
         )
 
     @property
+    def is_refused(self) -> bool:
+        """Whether its token is gone, or may not write its service."""
+        is_decided = self.authorizer is None or self._handle is None or self._latest_snapshot is not None
+        return self.is_checked and is_decided and self.snapshot is None
+
+    @property
     def is_overdue(self) -> bool:
         """Whether the other Pods no longer wait for it."""
         return asyncio.get_running_loop().time() - self._declared_at > START_TIMEOUT
@@ -194,6 +200,11 @@ class PodSnapshotSource:
         """See `SnapshotSource`."""
         return {pod.declared.label for pod in self._pods.values() if pod.undecided} - self._select_pods().keys()
 
+    @property
+    def refused(self) -> list[str]:
+        """The labels of the Pods whose tokens are gone, or may not write their services."""
+        return [pod.declared.label for pod in self._pods.values() if pod.is_refused]
+
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Each proxy is checked with its own token."""
         available = self._collect_snapshots()
@@ -258,3 +269,5 @@ class PodProxiesStream(DeltaXdsStream):
     async def recheck_token(self) -> None:
         """Resolve the Pods' tokens again."""
         await self._pods.recheck_tokens(self._xds_server.tokens)
+        if pod_proxies.NOTICES_HEADER in self._call.metadata and (refused := self._pods.refused):
+            self._call.send(pod_proxies.encode_refusals(refused))

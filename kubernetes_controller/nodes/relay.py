@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from mesh import pod_proxies
@@ -26,8 +26,15 @@ SERVER_TIMEOUT = 15.0
 class XdsRelay:
     """Relays xDS, access logs and counts of traffic for a node's Envoy, in place of an agent."""
 
-    def __init__(self, servers: Sequence[str], tls: ssl.SSLContext | None, server_name: str) -> None:
-        """`servers` are `host:port`."""
+    def __init__(
+        self,
+        servers: Sequence[str],
+        tls: ssl.SSLContext | None,
+        server_name: str,
+        on_refused: Callable[[list[str]], None] = lambda _: None,
+    ) -> None:
+        """`servers` are `host:port`. `on_refused` gets the labels of the proxies whose tokens they refuse."""
+        self._on_refused = on_refused
         self.servers = list(servers)
         self.tls = tls
         self.server_name = server_name
@@ -49,25 +56,34 @@ class XdsRelay:
         )
 
     async def _relay(self, method: str, call: Call) -> RelayedCall:
+        address, metadata = self.servers[0], {pod_proxies.NOTICES_HEADER: "true"}
         try:
-            server = await client.start_call(self.servers[0], self.tls, self.server_name, method, MAX_MESSAGE_BYTES)
+            server = await client.start_call(address, self.tls, self.server_name, method, MAX_MESSAGE_BYTES, metadata)
         except CallError:
-            self._try_next_server()
+            self._leave_server(address)
             raise
         server.keep_alive(SERVER_TIMEOUT)
+        on_close = partial(self._on_close, address, server)
         if method != pod_proxies.METHOD:
-            return RelayedCall(call, server, partial(self._on_close, server))
+            return RelayedCall(call, server, on_close)
         self._xds_calls.add(server)
         server.send(pod_proxies.encode_proxies(self.proxies))
-        return RelayedCall(call, server, partial(self._on_close, server), pod_proxies.wrap_envoy_message)
+        return RelayedCall(call, server, on_close, pod_proxies.wrap_envoy_message, self._intercept_notice)
 
-    def _on_close(self, server: client.ClientCall, error: CallError | None) -> None:
+    def _intercept_notice(self, response: bytes) -> bool:
+        if (notice := pod_proxies.decode_notice(response)) is not None:
+            self._on_refused(notice.refused)
+        return notice is not None
+
+    def _on_close(self, address: str, server: client.ClientCall, error: CallError | None) -> None:
         self._xds_calls.discard(server)
         if error is not None:
-            self._try_next_server()
+            self._leave_server(address)
 
-    def _try_next_server(self) -> None:
-        self.servers.append(self.servers.pop(0))  # Envoy reconnects by itself.
+    def _leave_server(self, address: str) -> None:
+        """Use the next server, once for all streams that have failed at this one. Envoy reconnects by itself."""
+        if self.servers[0] == address:
+            self.servers.append(self.servers.pop(0))
 
     async def listen(self, path: str) -> None:
         """Listen for Envoy on a Unix socket. Raises OSError."""

@@ -34,9 +34,14 @@ class RelayedCall:
         server: ServerCall,
         on_close: Callable[[CallError | None], None],
         wrap: Callable[[bytes], bytes] = bytes,
+        intercept: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
-        """`on_close` gets the error if the server's side has ended it. `wrap` converts the client's messages."""
-        self._call, self._server, self._on_close, self._wrap = call, server, on_close, wrap
+        """`on_close` gets the error if the server's side has ended it. `wrap` converts the client's messages.
+
+        `intercept` gets each message of the server, and returns True to keep it from the client.
+        """
+        self._call, self._server, self._on_close = call, server, on_close
+        self._wrap, self._intercept = wrap, intercept
         self._error: CallError | None = None
         self._tasks = Tasks(log)
         self._tasks.run("relaying a stream", self._relay_responses())
@@ -44,7 +49,10 @@ class RelayedCall:
     async def _relay_responses(self) -> None:
         try:
             while True:
-                self._call.send(await self._server.receive())
+                if self._intercept(response := await self._server.receive()):
+                    continue
+                self._call.send(response)
+                del response  # It may be large, and the next one may take hours.
                 await self._call.drain()
                 await self._wait_until_read()
         except CallError as error:
