@@ -233,7 +233,7 @@ class Agent:
             server.traffic.on_export = envoy_reports.accept
         if role is not None:
             grpc_methods |= role.grpc_methods(lambda: self.config)
-        self.grpc = GrpcPorts(grpc_methods, server.peer_port if server is not None else None)
+        self.grpc = GrpcPorts(grpc_methods, server.peer_port if server is not None else None, config.grpc_keepalive)
         self.watches = WatchRunner(self.http.ask)
         self.telemetry = TelemetryDriver(config.telemetry, self._update_gauges)
         tokens.on_change.append(self._on_tokens_change)

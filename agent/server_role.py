@@ -134,6 +134,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             bootstrap_expect=config.bootstrap_expect,
             raft_multiplier=config.raft_multiplier,
             lease_reads=config.lease_reads,
+            grpc_keepalive=config.grpc_keepalive,
             snapshots=_to_snapshot_timing(config.raft),
             fast=config.dev,
             limits=Limits(

@@ -62,6 +62,11 @@ class Backoff:
         self.failures = 0
 
 
+def login_backoff() -> Backoff:
+    """Return the delays before a proxy's attempts to replace a refused token. Each attempt may write to the log."""
+    return Backoff(2.0, 20.0, HALF_EITHER_WAY, exponential(1.5))
+
+
 async def pause_before_retry(seconds: float, at_most: float = math.inf) -> None:
     """Sleep for `seconds`, or longer if many calls wait for the same thing; `at_most` caps only the extended delay.
 

@@ -172,6 +172,10 @@ async def send(
             if is_new or reader.has_begun or request.method not in SAFE_METHODS:
                 raise
             continue  # The server had closed the idle connection before it got this request.
+        except (asyncio.CancelledError, TimeoutError):
+            if pool is not None:  # If the server hangs, each idle connection to it would cost another timeout.
+                pool.close()
+            raise
         finally:
             if pool is not None and reader.is_reusable:
                 pool.release(route, connection)

@@ -59,7 +59,11 @@ TRANSPARENT_BY_DEFAULT = "transparent-by-default"
 MIRRORING_BY_DEFAULT = "mirroring-by-default"
 """Keys of that Secret."""
 RESTORE_INTERVAL = 60.0
-"""Seconds after which the webhooks' CA and the defaults of other meshes are restored: they may have been deleted."""
+"""Seconds after which the webhooks' CA is restored: it may have been deleted."""
+PREPARE_INTERVAL = 10.0
+"""Seconds after which the servers are prepared again: they may have been restored from a snapshot, or be empty."""
+SERVER_TIMEOUT = 30.0
+"""Seconds after which a server counts as hanging. Blocking queries must be shorter."""
 
 
 async def run_controller(api: KubernetesApi, cluster: AsyncApiClient, settings: ControllerSettings) -> None:
@@ -157,31 +161,21 @@ async def _lead(context: ControllerContext, planner: Planner) -> None:
     SwitchMonitor(context)
     if settings.show_in:
         ServiceImporter(context, ClusterRoleOwner(context.api, NAME))
-    if settings.injection.replaces:
-        restore = partial(write_defaults, context.cluster, settings.injection.replacement)
-        reconciler.add_singleton("restoring the defaults", restore, resync=RESTORE_INTERVAL)
-    if settings.auth_method:
-        rights = reconciler.add_singleton("extending rights", partial(_extend_rights, context, keeper))
-        rights.trigger_on(keeper.changed)
-    await retry("preparing the servers", partial(_prepare_servers, context, keeper, identities))
+    prepare = partial(_prepare_servers, context, keeper)
+    reconciler.add_singleton("preparing the servers", prepare, resync=PREPARE_INTERVAL).trigger_on(keeper.changed)
+    await retry("preparing the servers", prepare)
+    await retry("reading the owners of services", identities.refresh)
     await reconciler.run()
 
 
-async def _prepare_servers(context: ControllerContext, keeper: NamespaceKeeper, identities: ServiceOwners) -> None:
-    """Write what Pods and gateways need before they are registered, and read what the previous leader has left."""
+async def _prepare_servers(context: ControllerContext, keeper: NamespaceKeeper) -> None:
+    """Write what Pods and gateways need before they are registered, as far as the servers lack it."""
     settings, method = context.settings, context.settings.auth_method
+    await keeper.refresh()
     if method and settings.reviewer is not None:
         await allow_logins(context.cluster, method, context.cluster_id, settings.reviewer, settings.has_accounts)
     await write_defaults(context.cluster, settings.injection.replacement)
-    await keeper.refresh()
+    if method and keeper.is_in_use():
+        await extend_anonymous_dns(context.cluster)
     if method and settings.gateways:
         await allow_gateways(context.cluster, method, context.home, keeper.is_in_use())
-    await identities.refresh()
-
-
-async def _extend_rights(context: ControllerContext, keeper: NamespaceKeeper) -> None:
-    """Let DNS and gateways read all namespaces, once Pods may be in them."""
-    if keeper.is_in_use():
-        await extend_anonymous_dns(context.cluster)
-        if context.settings.gateways:
-            await allow_gateways(context.cluster, context.settings.auth_method, context.home, has_namespaces=True)

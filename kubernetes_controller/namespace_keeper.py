@@ -110,6 +110,7 @@ class NamespaceKeeper:
         """Read the namespaces, and resume the moves into existing ones. Raises ApiError."""
         async with self._lock:
             self._rows = await list_namespaces(self._cluster)
+            self._is_in_use &= bool(self._rows)  # After a restore, they may have to be enabled again.
         for namespace in self._namespaces:
             name, step = namespace.metadata.name, namespace.metadata.labels.get(MOVE, "")
             if step and name not in self.map.steps and mirrored_from(self._rows.get(self.map.mirror(name), {})) == name:

@@ -189,7 +189,9 @@ class Server(GossipPools):
             config.security,
             self._require_snapshot_right,
             GrpcServer(
-                subscription_methods(self, self.views.sources) | peering_calls(self) | operator_calls(self), MAX_CALLS
+                subscription_methods(self, self.views.sources) | peering_calls(self) | operator_calls(self),
+                MAX_CALLS,
+                keepalive=config.grpc_keepalive,
             ),
         )
         self.listener.serve_views = self._serve_views

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from gossip.options import PoolOptions, SegmentOptions
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
+from rpc.grpc.keepalive import Keepalive
 from rpc.security import Security
 from server.acl.settings import AclSettings
 from server.query.context import Limits
@@ -52,6 +53,7 @@ class ServerConfig:
     bootstrap: bool = False
     bootstrap_expect: int = 0
     raft_multiplier: int = 5
+    grpc_keepalive: Keepalive = field(default_factory=Keepalive)
     lease_reads: bool = False
     fast: bool = False
     snapshots: SnapshotTiming = field(default_factory=SnapshotTiming)

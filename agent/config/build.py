@@ -55,7 +55,6 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
     if server:
         sections.check_log_store(read.section("raft_logstore"))
     performance, limits, ui = read.section("performance"), read.section("limits"), read.section("ui_config")
-    sections.check_keepalive(performance)
     sections.check_grpc_ports(read, tls, ports.https >= 0)
     connect = read.section("connect")
     node_name = (read.string("node_name") or socket.gethostname()).strip()
@@ -150,6 +149,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         kv_max_value_size=limits.number("kv_max_value_size", 512 * 1024),
         txn_max_req_len=limits.number("txn_max_req_len", 512 * 1024),
         session_ttl_min=read.seconds("session_ttl_min", 10.0),
+        grpc_keepalive=sections.read_keepalive(performance),
         rpc_hold_timeout=performance.seconds("rpc_hold_timeout", 7.0),
         disable_coordinates=read.flag("disable_coordinates"),
         acl=read_acl_config(read.section("acl"), read.string("default_intention_policy")),

@@ -420,6 +420,11 @@ KEYS: dict[str, tuple[object, str]] = {
     "non_voting_server": (False, ""),
     "partition": _ENTERPRISE,
     "peering.enabled": (True, "Enables [cluster peering](peering.md); requires `connect.enabled`."),
+    "performance.grpc_keepalive_interval": ("30s", "How long a gRPC client may be silent before it is pinged."),
+    "performance.grpc_keepalive_timeout": (
+        "20s",
+        "How long it may then take to answer before it is dropped; see [silence](networks.md#silent-connections).",
+    ),
     "performance.lease_reads": (
         False,
         "lictor only: serves consistent reads without a round trip to other servers; see "

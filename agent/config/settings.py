@@ -8,6 +8,7 @@ import msgspec
 from agent.config.gossip_settings import GossipConfig
 from model.structs.catalog import Locality
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
+from rpc.grpc.keepalive import Keepalive
 
 NO_DATA_DIR = "data_dir cannot be empty"
 
@@ -375,6 +376,7 @@ class Config(msgspec.Struct, frozen=True):
     kv_max_value_size: int = 512 * 1024
     txn_max_req_len: int = 512 * 1024
     rpc_hold_timeout: float = 7.0
+    grpc_keepalive: Keepalive = Keepalive()
     session_ttl_min: float = 10.0
     disable_coordinates: bool = False
     acl: AclConfig = AclConfig()

@@ -15,7 +15,6 @@ from model.errors import RpcError
 from rpc.contexts import can_choose_groups, find_skipped_authorities
 
 _ENTERPRISE = "it belongs to Consul Enterprise"
-_NO_GRPC = "gRPC connections use TCP keep-alive"
 _HTTP_TIMEOUT = "lictor's limits on slow clients are fixed"
 _XDS_BALANCING = "servers always balance the streams of dataplanes"
 IGNORED_KEYS: dict[str, str] = {
@@ -35,8 +34,6 @@ IGNORED_KEYS: dict[str, str] = {
     ),
     "peering.test_allow_peer_registrations": "it is for Consul's own tests",
     "performance.enable_xds_load_balancing": _XDS_BALANCING,
-    "performance.grpc_keepalive_interval": _NO_GRPC,
-    "performance.grpc_keepalive_timeout": _NO_GRPC,
     "ports.proxy_max_port": "Consul no longer manages proxies",
     "ports.proxy_min_port": "Consul no longer manages proxies",
     "rpc.enable_streaming": "lictor's servers always offer streams",

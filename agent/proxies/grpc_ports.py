@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from eventloop.reserved_ports import listen_at
-from http_client.keepalive import enable_keepalive
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
 from rpc.contexts import VERSIONS
+from rpc.grpc.keepalive import Keepalive
 from rpc.grpc.server import GrpcServer, Method
 from rpc.tls import TlsProtocol
 
@@ -34,8 +34,10 @@ class PeerPort(Protocol):
 class GrpcPorts:
     """Listens for gRPC. `tls` applies to new connections; None: there is no certificate yet."""
 
-    def __init__(self, methods: Mapping[str, Method], peers: PeerPort | None = None) -> None:
-        self._server = GrpcServer(methods)
+    def __init__(
+        self, methods: Mapping[str, Method], peers: PeerPort | None = None, keepalive: Keepalive | None = None
+    ) -> None:
+        self._server = GrpcServer(methods, keepalive=keepalive)
         self.tls: ssl.SSLContext | None = None
         self.min_version = "TLSv1_2"
         """`tls_min_version`, which also applies to the certificate for peers."""
@@ -51,8 +53,6 @@ class GrpcPorts:
             server = await loop.create_server(accept, sock=bind_all(socket.SOCK_STREAM, port), backlog=BACKLOG)
         else:
             server = await loop.create_server(accept, **listen_at(address, port), backlog=BACKLOG)
-        for listener in server.sockets:
-            enable_keepalive(listener)  # Connections inherit it. The stream of a vanished proxy would stay forever.
         self._listeners.append(server)
 
     async def listen_unix(self, listener: socket.socket, secure: bool = False) -> None:

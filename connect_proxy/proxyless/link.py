@@ -4,14 +4,15 @@ import asyncio
 import json
 import ssl
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from connect_proxy.proxyless.directory import ProgramDirectory
 from connect_proxy.proxyless.resuming_call import ResumingCall
-from eventloop.backoff import Backoff
+from eventloop.backoff import Backoff, login_backoff
+from eventloop.threads import run_detached
 from mesh.proxyless.bootstrap import MAX_STREAMS, ProgramCredentials, Subject
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
 from rpc.grpc.client import ClientCall, start_call
@@ -19,9 +20,12 @@ from rpc.grpc.relay import RelayedCall
 from rpc.grpc.server import Call, GrpcServer
 from rpc.grpc.status import CallError, Code
 
-AGENT_TIMEOUT = 15
-"""Seconds without an acknowledgement after which the agent counts as dead."""
+_REFUSALS = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
 _NO_CERTIFICATE = "waiting for a certificate from the agent; see its log"
+
+
+class RenewalError(Exception):
+    """There is no other token now; the message says why."""
 
 
 class AgentAccess(NamedTuple):
@@ -31,6 +35,8 @@ class AgentAccess(NamedTuple):
     tls: ssl.SSLContext | None
     server_name: str
     token: str
+    renew: Callable[[str], str] | None = None
+    """Gets the refused token and returns the one to use, or raises RenewalError. Called in a thread."""
 
 
 def say(text: str) -> None:
@@ -51,10 +57,7 @@ class ProgramLink:
         self._server = GrpcServer({DISCOVERY_METHOD: self._relay})
 
     async def run(self) -> None:
-        """Serve until cancelled. Raises CallError or OSError if the program cannot start.
-
-        In a Pod it also ends when the token is gone, so that its container restarts and logs in again.
-        """
+        """Serve until cancelled. Raises CallError or OSError if the program cannot start."""
         socket = self._directory.socket
         listener = await asyncio.get_running_loop().create_unix_server(self._server.make_protocol, str(socket))
         try:
@@ -66,22 +69,39 @@ class ProgramLink:
 
     async def _stay_connected(self) -> None:
         backoff = Backoff(0.1, 5.0 if self._subject.pod else 1.0, (0.5, 1.0))
+        login_delays = login_backoff()
         while True:
+            is_refused = False
             try:
                 await self._follow_credentials()
             except (CallError, OSError, msgspec.DecodeError) as error:
                 code = error.code if isinstance(error, CallError) else Code.INTERNAL
-                is_logged_out = code == Code.UNAUTHENTICATED and self._subject.pod
-                if is_logged_out or (code != Code.UNAVAILABLE and not self.is_ready.is_set()):
+                if code != Code.UNAVAILABLE and not self.is_ready.is_set():
                     raise
+                is_refused = code in _REFUSALS
                 effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
-                advice = "; restart this command with a valid token" if code == Code.UNAUTHENTICATED else ""
+                needs_restart = code == Code.UNAUTHENTICATED and self._access.renew is None
+                advice = "; restart this command with a valid token" if needs_restart else ""
                 self._show_outage(f"no updates from the agent, {effect}: {error}{advice}")
             if self._is_connected.is_set():
                 backoff.reset()
+                login_delays.reset()
             self._is_connected.clear()
             self._failures += 1
-            await asyncio.sleep(backoff.next_delay())
+            if is_refused and self._access.renew is not None:
+                await asyncio.sleep(login_delays.next_delay())
+                await self._renew_token(self._access.renew)
+            else:
+                await asyncio.sleep(backoff.next_delay())
+
+    async def _renew_token(self, renew: Callable[[str], str]) -> None:
+        refused = self._access.token
+        try:
+            token = await run_detached(lambda: renew(refused))
+        except RenewalError as error:
+            self._show_outage(f"cannot get another token: {error}")
+        else:
+            self._access = self._access._replace(token=token or refused)
 
     async def _follow_credentials(self) -> None:
         call = await self._start_call(CREDENTIALS_METHOD)
@@ -112,10 +132,10 @@ class ProgramLink:
             self._show([*self._problems[-10:], problem])
 
     async def _start_call(self, method: str) -> ClientCall:
-        addresses, tls, server_name, token = self._access
+        addresses, tls, server_name, token, _ = self._access
         metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token}
         call = await start_call(addresses[self._failures % len(addresses)], tls, server_name, method, metadata=metadata)
-        call.keep_alive(AGENT_TIMEOUT)
+        call.keep_alive()
         return call
 
     def _relay(self, call: Call) -> RelayedCall:

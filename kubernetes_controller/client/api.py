@@ -28,9 +28,9 @@ PAGE_SIZE = 200
 REQUEST_TIMEOUT = 30.0
 """Seconds to wait for a response, or for the start of a watch."""
 MAX_RESPONSE_BYTES = 1 << 30
-WATCH_TIMEOUT = 300
-"""Seconds after which the API server ends a watch."""
-WATCH_SILENCE_TIMEOUT = WATCH_TIMEOUT + 30.0
+WATCH_TIMEOUT = 30
+"""Seconds after which the API server ends a watch. That is its sign of life, as HTTP/1.1 has no pings."""
+WATCH_SILENCE_TIMEOUT = WATCH_TIMEOUT + 15.0
 """Seconds without data after which a watch counts as dead."""
 MIN_PAUSE, MAX_PAUSE = 0.2, 10.0
 """Initial and maximum backoff, in seconds, before a failed watch is restarted."""

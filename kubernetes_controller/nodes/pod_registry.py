@@ -1,7 +1,8 @@
 """The Pods that the node's Envoy serves, and their logins to the mesh.
 
 Their records are in a directory of the node, in memory: the next process, or one that runs at the same time during an
-update, continues with all of them. They hold only what the Pods' own tokens allow.
+update, continues with all of them. They hold each Pod's token, and the credential with which it logs in again when that
+is refused.
 """
 
 import asyncio
@@ -12,9 +13,10 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
-from eventloop.backoff import Backoff, exponential
+from eventloop.backoff import Backoff, exponential, login_backoff
 from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
+from mesh import naming
 from mesh.pod_proxies import Network, PodProxy
 from model.durable_files import write_atomically
 from model.namespaces import Stored
@@ -59,6 +61,11 @@ class PodRecord(msgspec.Struct, frozen=True):
     namespace: Stored = ""
     pod: str = ""
 
+    @property
+    def label(self) -> str:
+        """The `PodProxy.label` of its proxy; "" until that is known."""
+        return naming.service_label(self.proxy_id, self.namespace) if self.proxy_id else ""
+
 
 class LoginFunction(Protocol):
     """The login of one Pod to the mesh. Called in a thread."""
@@ -76,9 +83,12 @@ class PodRegistry:
         netns_directory: Path,
         node: str,
         ipv6: bool,
-        login: Callable[[PodJoinRequest], LoginFunction],
+        login: Callable[[PodRecord], LoginFunction],
     ) -> None:
-        """`directory` keeps the records; `node` is the node's name in the catalog, `login` logs a Pod in."""
+        """`directory` keeps the records; `node` is the node's name in the catalog.
+
+        `login` logs a Pod in. If its record has a proxy already, only the token is to be renewed.
+        """
         self._directory = directory
         self._netns_directory = netns_directory
         self._node = node
@@ -88,6 +98,8 @@ class PodRegistry:
         """Each record with the inode and modification time of its file."""
         self._tasks = Tasks(log)
         self._join_tasks: dict[str, asyncio.Task[None]] = {}
+        self._refused: set[str] = set()
+        """The labels that the servers have refused since the last refresh."""
 
     def register(self, network: str, request: PodJoinRequest) -> None:
         """Register the Pod of a network namespace. Raises OSError when its record cannot be written."""
@@ -95,6 +107,10 @@ class PodRegistry:
         if record is None or record.visitor.uid != request.uid or not record.proxy_id:
             self._write(network, PodRecord(request))
             self._cancel_join(network)  # The new credential may be valid for longer.
+
+    def note_refusals(self, labels: Collection[str]) -> None:
+        """Have the next refresh log in the Pods of these proxies again."""
+        self._refused.update(labels)
 
     def get(self, network: str) -> PodRecord | None:
         """Return the Pod of a network namespace; None if it has not joined."""
@@ -121,9 +137,10 @@ class PodRegistry:
             del self._records[name]
         for name in self._join_tasks.keys() - self._records.keys():
             self._cancel_join(name)
+        refused, self._refused = self._refused, set()
         for name, (_, member) in self._records.items():
-            if not member.proxy_id and is_ours(name) and name not in self._join_tasks:
-                self._join_tasks[name] = self._tasks.run("adding a Pod", self._join(name, member.visitor))
+            if (not member.proxy_id or member.label in refused) and is_ours(name) and name not in self._join_tasks:
+                self._join_tasks[name] = self._tasks.run("adding a Pod", self._join(name, member))
         return [
             PodProxy(
                 entry.proxy_id,
@@ -137,11 +154,10 @@ class PodRegistry:
             if entry.proxy_id
         ]
 
-    async def _join(self, network: str, request: PodJoinRequest) -> None:
+    async def _join(self, network: str, record: PodRecord) -> None:
+        request = record.visitor
         try:
-            identity = await self._wait_for_login(request)
-            # Its credential is no longer needed.
-            self._write(network, PodRecord(msgspec.structs.replace(request, credential=""), *identity))
+            self._write(network, PodRecord(request, *await self._wait_for_login(record)))
         except Exception:
             log.exception("cannot add a Pod: pod=%s/%s", request.namespace, request.name)
             await asyncio.sleep(MAX_PAUSE)
@@ -149,9 +165,13 @@ class PodRegistry:
             if self._join_tasks.get(network) is asyncio.current_task():
                 del self._join_tasks[network]
 
-    async def _wait_for_login(self, request: PodJoinRequest) -> ProxyIdentity:
-        login, last_reason = self._login(request), ""
+    async def _wait_for_login(self, record: PodRecord) -> ProxyIdentity:
+        request, login, last_reason = record.visitor, self._login(record), ""
         backoff = Backoff(MIN_PAUSE, MAX_PAUSE, growth=exponential(1.5))
+        if record.proxy_id:
+            log.info("Pod %s/%s: its token is refused, logging in again", request.namespace, request.name)
+            backoff = login_backoff()
+            await asyncio.sleep(backoff.next_delay())
         while isinstance(result := await run_detached(login), str):
             if result != last_reason:
                 last_reason = result

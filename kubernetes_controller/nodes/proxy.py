@@ -126,7 +126,7 @@ class NodeProxy:
         await self._refresh()
         while not writer.is_closing() and not reader.at_eof():
             record = self._registry.get(network)
-            label = naming.service_label(record.proxy_id, record.namespace) if record and record.proxy_id else ""
+            label = record.label if record is not None else ""
             with contextlib.suppress(OSError, ExchangeError, ValueError):
                 if label and await self._admin.has_active_listeners(label):
                     writer.write(READY)

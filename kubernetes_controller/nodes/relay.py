@@ -19,9 +19,6 @@ ACCESS_LOG_METHOD = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLo
 MAX_MESSAGE_BYTES = 256 << 20
 """Maximum bytes per server message, which configures the proxies of all Pods on a node."""
 
-SERVER_TIMEOUT = 15.0
-"""Seconds without an acknowledgement after which a server counts as dead: new Pods wait for it."""
-
 
 class XdsRelay:
     """Relays xDS, access logs and counts of traffic for a node's Envoy, in place of an agent."""
@@ -62,7 +59,7 @@ class XdsRelay:
         except CallError:
             self._leave_server(address)
             raise
-        server.keep_alive(SERVER_TIMEOUT)
+        server.keep_alive()
         on_close = partial(self._on_close, address, server)
         if method != pod_proxies.METHOD:
             return RelayedCall(call, server, on_close)

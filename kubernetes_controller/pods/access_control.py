@@ -1,7 +1,7 @@
 """Sets up the auth method with which Pods log in, by having the servers verify their service accounts.
 
-`account_policies` decides which services they may act as. The controller writes the method whenever it becomes the
-leader, so upgrades take effect and deleted objects are restored.
+`account_policies` decides which services they may act as. The controller compares the method regularly,
+so upgrades take effect and deleted objects are restored.
 """
 
 import json

@@ -137,10 +137,13 @@ class AccountPolicies:
         row = await self._cluster.put("/v1/acl/policy" + (f"/{policy.id}" if policy is not None else ""), body)
         self._policies.setdefault(key, {})[uid] = _Policy(row["ID"], rules, services, row["ModifyIndex"])
 
-    async def refresh(self) -> None:
-        """Write the binding rule if it is missing, and read the policies that have changed. Raises ApiError."""
+    async def refresh(self) -> bool:
+        """Write the binding rule if it is missing, and read the policies that have changed. Raises ApiError.
+
+        Returns whether others have changed or deleted any: then grant all Pods their services again.
+        """
         if not self._method:
-            return
+            return False
         rule = {"AuthMethod": self._method, "BindType": "policy", "BindName": self._prefix + "${serviceaccount.uid}"}
         existing = await self._cluster.get("/v1/acl/binding-rules", authmethod=self._method) or ()
         if not any(rule.items() <= candidate.items() for candidate in existing):
@@ -159,7 +162,8 @@ class AccountPolicies:
                     rules = (await self._cluster.get(f"/v1/acl/policy/{row['ID']}") or {}).get("Rules", "")
                     policy = _Policy(row["ID"], rules, _parse_services(rules), row["ModifyIndex"])
                 policies.setdefault(key, {})[uid] = policy
-            self._policies = policies
+            before, self._policies = self._policies, policies
+            return any(policies.get(key, {}) != known for key, known in before.items())
 
     async def revoke_unused(self) -> None:
         """Make each policy equal to what its Pods need, and delete those of deleted accounts. Raises ApiError.

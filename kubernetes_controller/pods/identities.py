@@ -139,6 +139,12 @@ class ServiceOwners:
                 self._granted.add(grant)
                 self._unwritten.discard(grant)
 
+    async def has_lost_grants(self) -> bool:
+        """Return whether the servers lack a grant that they had, so that it is time to `refresh`. Raises ApiError."""
+        granted = set(self._granted)
+        rules = await self._cluster.get("/v1/acl/binding-rules", authmethod=self.method) if granted else None
+        return not granted <= set(map(parse_grant, rules or ()))
+
     async def refresh(self) -> bool:
         """Read the grants from the servers, and free the names of deleted namespaces. Raises ApiError.
 

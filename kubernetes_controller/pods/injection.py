@@ -48,6 +48,11 @@ READY_PORT = 21000
 """The port of the proxy's readiness endpoint."""
 RESERVED_PORTS = (15001, 19000, INBOUND_PORT, 20200, FIRST_PROBE_PORT, READY_PORT)
 """The ports on which a Pod's own proxy listens by default."""
+TOKEN_LIFETIME, EXTENDED_TOKEN_LIFETIME = 3600, 3607
+"""Seconds. The API server extends the second, which default token volumes have, to a year or until the Pod is deleted.
+
+The node's proxy needs that: it gets a Pod's token only once, and must be able to log in with it again.
+"""
 NATIVE_SIDECARS, PRESTOP_SLEEP = 29, 30
 """The Kubernetes minor versions that introduced native sidecars and the preStop sleep action."""
 DEFAULT_GRACE_PERIOD = 30
@@ -180,7 +185,8 @@ def inject(
         spec["initContainers"] = init_containers
     if injection.minor >= PRESTOP_SLEEP:
         _delay_shutdown(containers, settings.drain, spec.get("terminationGracePeriodSeconds", DEFAULT_GRACE_PERIOD))
-    spec["volumes"] = [*(spec.get("volumes") or ()), *volumes(), *([_GRPC_VOLUME] if settings.is_grpc else ())]
+    own_volumes = volumes(EXTENDED_TOKEN_LIFETIME if settings.shared else TOKEN_LIFETIME)
+    spec["volumes"] = [*(spec.get("volumes") or ()), *own_volumes, *([_GRPC_VOLUME] if settings.is_grpc else ())]
     add_resources(spec, pod.get("spec") or {}, injection.resources, settings.resources, injection.limit_ranges)
     return injected
 
@@ -313,11 +319,9 @@ def _redirect_container(settings: PodSettings, injection: Injection, probes: Pro
     }
 
 
-def volumes() -> Iterator[dict[str, Any]]:
-    """Yield the proxy's volumes; its token is that of the Pod's service account, valid for an hour and renewed
-    by Kubernetes.
-    """
-    token = {"serviceAccountToken": {"path": "token", "expirationSeconds": 3600}}
+def volumes(token_lifetime: int = TOKEN_LIFETIME) -> Iterator[dict[str, Any]]:
+    """Yield the proxy's volumes; its token is that of the Pod's service account, and is renewed by Kubernetes."""
+    token = {"serviceAccountToken": {"path": "token", "expirationSeconds": token_lifetime}}
     yield {"name": "lictor-token", "projected": {"sources": [token]}}
     yield {"name": "lictor-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
 

@@ -21,7 +21,7 @@ ROLE = "lictor-services"
 """The Role and RoleBinding by which they are written."""
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
 _CATALOG = "/v1/catalog/services"
-BLOCKING_WAIT = "55s"
+BLOCKING_WAIT = "20s"
 
 
 def dns_aliases(names: Iterable[str]) -> dict[str, str]:

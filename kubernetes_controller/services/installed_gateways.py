@@ -35,7 +35,7 @@ WAN_SOURCE, WAN_STATIC, WAN_PORT = (
 )
 WAN_SOURCES = ("Service", "NodeIP", "NodeName", "Static")
 DEFAULT_PORT = 8443
-RESYNC_INTERVAL = "60s"
+RESYNC_INTERVAL = "20s"
 _ENTRIES = f"/v1/config/{EntryKind.TERMINATING_GATEWAY}"
 _MESH_RULES = 'mesh = "write"\npeering = "read"\n'
 

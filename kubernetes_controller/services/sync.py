@@ -1,7 +1,7 @@
 """Keeps the catalog in sync with Kubernetes' Services and Pods.
 
-Changes are written as they come. Once a minute, and when this controller becomes the leader, the catalog is read and
-compared: registrations that others deleted are restored, and stale ones of ours are removed, like unused rights.
+Changes are written as they come. Regularly, and when this controller becomes the leader, the catalog is read and
+compared: registrations and rights that the servers have lost are restored, and stale ones of ours are removed.
 """
 
 import asyncio
@@ -22,7 +22,10 @@ from kubernetes_controller.services.pods import PodSync
 from kubernetes_controller.services.registrations import RegistrationProblem, Registrations
 from kubernetes_controller.services.unproxied_pods import Needs, UnproxiedPods
 
-COMPARE_INTERVAL = 60.0
+COMPARE_INTERVAL = 15.0
+"""Seconds between two comparisons."""
+COMPARISONS_PER_CLEANUP = 4
+"""Unused rights and tokens are removed less often: listing all tokens is expensive, and Pods come and go."""
 REGISTRATION_TIMEOUT = 10.0
 """Seconds that documents wait for the registrations that they need."""
 
@@ -43,6 +46,7 @@ class ServiceSync:
         self.backends = Backends(context.home, self.mesh_services)
         self._installed = InstalledGateways(context, identities, self.pods.policies, self.synced.wait)
         self._unproxied = UnproxiedPods(self.mesh_services) if self._settings.injection.replaces else None
+        self._comparisons = 0
         self._needs = Needs()
         self._knows_needs = asyncio.Event()
         self._slices = Index[Key, EndpointSlice](lambda endpoint_slice: endpoint_slice.service)
@@ -191,12 +195,24 @@ class ServiceSync:
     async def _compare(self) -> None:
         """Remove stale registrations and rights, and restore missing ones."""
         await self._wait_until_idle()
-        await self.pods.catalog.repair()
-        await self.pods.policies.refresh()
+        await self._keeper.refresh()
+        try:
+            if await self.pods.policies.refresh():  # Before the registrations, which rely on what it has read.
+                self._requeue_everything()
+        finally:
+            await self.pods.catalog.repair()
+        if await self._identities.has_lost_grants() or self._comparisons % COMPARISONS_PER_CLEANUP == 0:
+            await self._clean_up()
+        self._comparisons += 1
+
+    async def _clean_up(self) -> None:
         await self.pods.policies.revoke_unused()  # First: a name must not be freed while a policy has it.
         if await self._identities.refresh():
-            self.pods.requeue()
-            self._requeue_all()
+            self._requeue_everything()
         self._queue.add_all(self._rejected)
         self.pods.queue.add_all(self.pods.problems)
         await self.pods.policies.tokens.delete_stale()
+
+    def _requeue_everything(self) -> None:
+        self.pods.requeue()
+        self._requeue_all()

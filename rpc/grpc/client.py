@@ -17,6 +17,8 @@ CONNECT_TIMEOUT = 5.0
 """Connect timeout in seconds, including the handshake."""
 PING_INTERVAL = 10.0
 """Seconds of silence before a call with `keep_alive` sends a ping."""
+PING_TIMEOUT = 12.0
+"""Seconds after which a server that has not answered counts as dead."""
 _CHUNK = 64 << 10
 
 
@@ -28,7 +30,7 @@ class ClientCall:
         self._writer = writer
         self._http = http
         self._messages: list[bytes] = []
-        self._ping_timeout: float | None = None
+        self._keeps_alive = self._has_answered = False
         self._progress = asyncio.Event()
         self._may_receive = asyncio.Event()
         self._may_receive.set()
@@ -74,32 +76,36 @@ class ClientCall:
                 raise CallError(Code.UNAVAILABLE, str(error)) from None
             if not data:
                 raise CallError(Code.UNAVAILABLE, "the server closed the connection")
+            self._has_answered = True
             self._messages += self._http.receive(data)
             self._flush()
             self._progress.set()
         return self._messages.pop(0)
 
     async def _read(self) -> bytes:
-        if self._ping_timeout is None:
+        if not self._keeps_alive:
             return await self._reader.read(_CHUNK)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PING_INTERVAL):
-                return await self._reader.read(_CHUNK)
-        self._http.ping()
-        self._flush()
+        timeout = CONNECT_TIMEOUT  # The server's settings complete the handshake.
+        if self._has_answered:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(PING_INTERVAL):
+                    return await self._reader.read(_CHUNK)
+            self._http.ping()
+            self._flush()
+            timeout = PING_TIMEOUT
         try:
-            async with asyncio.timeout(self._ping_timeout):
+            async with asyncio.timeout(timeout):
                 return await self._reader.read(_CHUNK)
         except TimeoutError:
-            raise CallError(Code.UNAVAILABLE, f"the server has not answered for {self._ping_timeout:g}s") from None
+            raise CallError(Code.UNAVAILABLE, f"the server has not answered for {timeout:g}s") from None
 
-    def keep_alive(self, seconds: float) -> None:
-        """Make `receive` fail if sent data or a ping stays unacknowledged for `seconds`.
+    def keep_alive(self) -> None:
+        """Make `receive` fail if sent data or a ping stays unacknowledged for `PING_TIMEOUT`.
 
         TCP's keepalive would miss a process that hangs, and a load balancer that has lost its server.
         """
-        set_acknowledgement_timeout(self._writer, seconds)
-        self._ping_timeout = seconds
+        set_acknowledgement_timeout(self._writer, PING_TIMEOUT)
+        self._keeps_alive = True
 
     def close(self) -> None:
         """Close the connection."""

@@ -220,6 +220,10 @@ class Connection:
             state.needs_ping = True
             self._flush(call, state)
 
+    def ping(self) -> None:
+        """Ask the client for a sign of life."""
+        self._out.append(frames.encode_frame(frames.PING, 0, 0, bytes(8)))
+
     def unsent(self, call: int) -> int:
         """Return the bytes of a call for which the client has no room yet."""
         state = self._calls.get(call)

@@ -12,6 +12,7 @@ from typing import Protocol, cast
 from eventloop.fairness import checkpoint, defer, is_time_left
 from eventloop.tasks import Tasks
 from rpc.grpc.connection import MAX_CALLS, MAX_MESSAGE, Aborted, Connection, HalfClosed, Message, Opened, ReadConfirmed
+from rpc.grpc.keepalive import SWEEP_INTERVAL, Keepalive, SilenceAction, SilenceMonitor
 from rpc.grpc.status import CallError, Code
 
 log = logging.getLogger("lictor.grpc")
@@ -107,31 +108,23 @@ class _GrpcProtocol(asyncio.Protocol):
 
     __slots__ = (
         "_client",
-        "_connections",
         "_handlers",
         "_is_feeding",
         "_is_full",
-        "_methods",
         "_on_close",
         "_paused_calls",
         "_read_callbacks",
+        "_server",
+        "_silence",
         "_transport",
         "_unread",
         "_waiters",
         "http",
     )
 
-    def __init__(
-        self,
-        methods: Mapping[str, Method],
-        connections: "set[_GrpcProtocol]",
-        client: str,
-        on_close: Callable[[], None],
-        http: Connection,
-    ) -> None:
-        """The protocol adds itself to `connections` once its handshake is done, which may never happen."""
-        self._methods = methods
-        self._connections = connections
+    def __init__(self, server: "GrpcServer", client: str, on_close: Callable[[], None], http: Connection) -> None:
+        """The protocol adds itself to the server once its handshake is done, which may never happen."""
+        self._server = server
         self._client = client
         self._on_close = on_close
         self._handlers: dict[int, Handler] = {}
@@ -145,13 +138,14 @@ class _GrpcProtocol(asyncio.Protocol):
         """Whether `_feed` is scheduled."""
         self._is_full = False
         """Whether the transport takes no more for now."""
+        self._silence = SilenceMonitor()
         self._transport: asyncio.Transport
         self.http = http
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the settings."""
         self._transport = cast(asyncio.Transport, transport)
-        self._connections.add(self)
+        self._server.add_connection(self)
         if not self._client:
             peer = transport.get_extra_info("peername")
             self._client = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "a local socket"
@@ -159,6 +153,7 @@ class _GrpcProtocol(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Process data in slices."""
+        self._silence.is_alive = True
         idle = not self._unread and not self._paused_calls
         if idle and len(data) <= READ_SLICE and is_time_left():
             self._process(data)
@@ -232,7 +227,7 @@ class _GrpcProtocol(asyncio.Protocol):
         self._waiters.clear()
 
     def _open_call(self, event: Opened) -> None:
-        method = self._methods.get(event.method)
+        method = self._server.methods.get(event.method)
         if method is None:
             raise CallError(Code.UNIMPLEMENTED, f"unknown method {event.method[:256]}")
         self._handlers[event.call] = method(Call(self, event.call, event.metadata, self._client))
@@ -258,6 +253,7 @@ class _GrpcProtocol(asyncio.Protocol):
         """Write the pending output."""
         data = self.http.output()
         if data and not self._transport.is_closing():
+            self._silence.bytes_sent += len(data)
             self._transport.write(data)
         if self.http.closed:
             self._transport.close()
@@ -286,6 +282,7 @@ class _GrpcProtocol(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume reading, and sending what is queued."""
         self._is_full = False
+        self._silence.is_alive = True
         if self.http.can_feed:
             defer(self.flush)
         if not self._unread and not self._paused_calls:
@@ -306,8 +303,21 @@ class _GrpcProtocol(asyncio.Protocol):
             handler.on_close()
         for waiter in self._waiters:
             waiter.cancel()
-        self._connections.discard(self)
+        self._server.remove_connection(self)
         self._on_close()
+
+    def check_silence(self, keepalive: Keepalive) -> None:
+        """Ping or drop a silent client; called once in each `SWEEP_INTERVAL`."""
+        if self._unread or self._paused_calls:  # This side is not reading.
+            self._silence.is_alive = True
+        action = self._silence.sweep(keepalive)
+        if action is SilenceAction.PING:
+            self.http.ping()
+            self.flush()
+        elif action is SilenceAction.DROP:
+            if self._handlers:
+                log.warning("dropped a gRPC client that does not answer pings: address=%s", self._client)
+            self.abort()
 
     def shut_down(self) -> None:
         """Send a go-away and close."""
@@ -328,9 +338,16 @@ class GrpcServer:
     """Serves methods on any number of ports and connections, each with at most `max_calls` concurrent calls."""
 
     def __init__(
-        self, methods: Mapping[str, Method], max_calls: int = MAX_CALLS, max_message: int = MAX_MESSAGE
+        self,
+        methods: Mapping[str, Method],
+        max_calls: int = MAX_CALLS,
+        max_message: int = MAX_MESSAGE,
+        keepalive: Keepalive | None = None,
     ) -> None:
-        self._methods = methods
+        """Without `keepalive`, silent clients stay: on a Unix socket, the kernel reports the end of a client."""
+        self.methods = methods
+        self._keepalive = keepalive
+        self._has_sweep_timer = False
         self._limits = max_calls, max_message
         self._connections: set[_GrpcProtocol] = set()
 
@@ -339,8 +356,27 @@ class GrpcServer:
 
         `on_close` is called when the connection is lost.
         """
+        return _GrpcProtocol(self, client, on_close, Connection(*self._limits))
 
-        return _GrpcProtocol(self._methods, self._connections, client, on_close, Connection(*self._limits))
+    def add_connection(self, connection: _GrpcProtocol) -> None:
+        """Note a connection whose handshake is done."""
+        self._connections.add(connection)
+        self._schedule_sweep()
+
+    def remove_connection(self, connection: _GrpcProtocol) -> None:
+        """Forget a lost connection."""
+        self._connections.discard(connection)
+
+    def _schedule_sweep(self) -> None:
+        if self._keepalive is not None and self._connections and not self._has_sweep_timer:
+            self._has_sweep_timer = True
+            asyncio.get_running_loop().call_later(SWEEP_INTERVAL, self._sweep, self._keepalive)
+
+    def _sweep(self, keepalive: Keepalive) -> None:
+        self._has_sweep_timer = False
+        self._schedule_sweep()
+        for connection in list(self._connections):
+            connection.check_silence(keepalive)
 
     def close(self) -> None:
         """Close every connection."""

@@ -78,7 +78,7 @@ W = TypeVar("W", bound=Wire)
 log = logging.getLogger("lictor.peering")
 
 HEARTBEAT = 15.0
-SILENCE_TIMEOUT = 120.0
+SILENCE_TIMEOUT = 3 * HEARTBEAT
 """Seconds between heartbeats, and seconds of silence after which a peer counts as dead."""
 MAX_UNACKNOWLEDGED = 32
 """Maximum resources that are sent without an acknowledgement."""

@@ -31,7 +31,7 @@ class Connection:
             raise CallError(result, "the end")
         return result
 
-    def keep_alive(self, seconds):
+    def keep_alive(self):
         pass
 
     def close(self):

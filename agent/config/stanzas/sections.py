@@ -22,6 +22,7 @@ from agent.config.settings import (
 from agent.config.settings_reader import SettingsReader
 from agent.config.stanzas.metrics_proxy import is_http_url
 from model.go.text import go_quote
+from rpc.grpc.keepalive import Keepalive
 
 FACILITIES = (
     *("KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON", "AUTHPRIV", "FTP"),
@@ -216,11 +217,13 @@ def check_grpc_ports(read: SettingsReader, tls: TlsSettings, https: bool) -> Non
         )
 
 
-def check_keepalive(read: SettingsReader) -> None:
-    """Validate the keepalive settings of gRPC. Raises ConfigError."""
-    for name in ("grpc_keepalive_interval", "grpc_keepalive_timeout"):
-        if read.seconds(name, MIN_KEEPALIVE) < MIN_KEEPALIVE:
-            raise ConfigError(f"performance.{name} cannot be less than {MIN_KEEPALIVE:g}s")
+def read_keepalive(read: SettingsReader) -> Keepalive:
+    """Read the keepalive settings of gRPC. Raises ConfigError."""
+    values = {name: read.seconds(f"grpc_keepalive_{name}", default) for name, default in Keepalive()._asdict().items()}
+    for name, seconds in values.items():
+        if seconds < MIN_KEEPALIVE:
+            raise ConfigError(f"performance.grpc_keepalive_{name} cannot be less than {MIN_KEEPALIVE:g}s")
+    return Keepalive(**values)
 
 
 def read_cache_limit(read: SettingsReader) -> RateLimit:

@@ -15,6 +15,7 @@ from urllib.parse import unquote, urlsplit
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags, traffic_sink
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_NAMESPACE, cluster_tags, upstream_tags
+from mesh.envoy.bootstrap.token_filter import TokenChannel, compose_filters
 from mesh.envoy.log_format import admin_log, file_log
 from mesh.envoy.versions import CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, Release
 from mesh.naming import AGENT_CLUSTER
@@ -32,6 +33,18 @@ ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 SIDECAR_FOR = "sidecar_for"
 """The key in `node.metadata` with the ID of a sidecar's service, by which commands find its Envoy."""
+KEEPALIVE = {"interval": "13s", "interval_jitter": {"value": 15}, "timeout": "12s"}
+"""Envoy's pings: it leaves a silent agent after 27 seconds at most. Each costs the agent CPU time."""
+_AVOID_SILENT_AGENTS = {
+    "split_external_local_origin_errors": True,
+    "consecutive_local_origin_failure": 1,
+    "enforcing_consecutive_5xx": 0,
+    "enforcing_success_rate": 0,
+    "enforcing_local_origin_success_rate": 0,
+    "max_ejection_percent": 100,
+    "max_ejection_time": "60s",
+}
+"""Outlier detection, so that the next stream does not go to the same silent agent. If all fail, Envoy tries all."""
 
 
 class BootstrapError(ValueError):
@@ -125,6 +138,8 @@ class Bootstrap(NamedTuple):
     """That of the Envoy, if it is known."""
     traffic_key: str = ""
     """A new secret if the Envoy is to count traffic; see `mesh.envoy.bootstrap.traffic_sink`."""
+    token_channel: TokenChannel | None = None
+    """Set if the token may be replaced while Envoy runs."""
 
 
 def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
@@ -334,30 +349,34 @@ def _cluster(
     }
 
 
-def _http_options(bootstrap: Bootstrap, version: int) -> dict[str, Any]:
+def _http_options(bootstrap: Bootstrap, version: int, is_agent: bool = False) -> dict[str, Any]:
     """Return a cluster's HTTP options.
 
     Documents for other tools have the fields that Consul writes, which are deprecated in Envoy.
     """
-    options: dict[str, Any] = {"http2_protocol_options" if version == 2 else "http_protocol_options": {}}
+    field = "http2_protocol_options" if version == 2 else "http_protocol_options"
     if bootstrap.for_others:
-        return options
+        return {field: {}}
     name = "extensions.upstreams.http.v3.HttpProtocolOptions"
-    message = {"@type": f"{_TYPE}{name}", "explicit_http_config": options}
+    options = {field: {"connection_keepalive": KEEPALIVE} if is_agent else {}}
+    message: dict[str, Any] = {"@type": f"{_TYPE}{name}", "explicit_http_config": options}
+    if is_agent and bootstrap.token_channel is not None:
+        message["http_filters"] = compose_filters(bootstrap.token_channel)
     return {"typed_extension_protocol_options": {f"envoy.{name}": message}}
 
 
 def _agent_cluster(options: Bootstrap) -> dict[str, Any]:
+    fields = _http_options(options, 2, is_agent=True)
+    if not options.for_others and (options.more_agents or options.agent.is_host_name):
+        fields["outlier_detection"] = _AVOID_SILENT_AGENTS
     if options.agent_ca is None:
-        return _cluster(AGENT_CLUSTER, options.agent, "1s", options.more_agents, **_http_options(options, 2))
+        return _cluster(AGENT_CLUSTER, options.agent, "1s", options.more_agents, **fields)
     context: dict[str, Any] = {"validation_context": {"trusted_ca": {"inline_string": options.agent_ca}}}
     if not options.for_others:  # As a client, Envoy stops at TLS 1.2 by default, and the agent may require 1.3.
         context["tls_params"] = {"tls_maximum_protocol_version": "TLSv1_3"}
     tls = {"@type": f"{_TYPE}extensions.transport_sockets.tls.v3.UpstreamTlsContext", "common_tls_context": context}
     socket = {"name": "tls", "typed_config": tls}
-    return _cluster(
-        AGENT_CLUSTER, options.agent, "1s", options.more_agents, transport_socket=socket, **_http_options(options, 2)
-    )
+    return _cluster(AGENT_CLUSTER, options.agent, "1s", options.more_agents, transport_socket=socket, **fields)
 
 
 def _metrics_listeners(options: Bootstrap) -> list[dict[str, Any]]:

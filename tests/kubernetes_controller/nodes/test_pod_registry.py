@@ -9,7 +9,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubernetes_controller.nodes.pod_registry import LoginFunction, PodJoinRequest, PodRegistry, ProxyIdentity
+from kubernetes_controller.nodes.pod_registry import (
+    LoginFunction,
+    PodJoinRequest,
+    PodRecord,
+    PodRegistry,
+    ProxyIdentity,
+)
 
 WEB = {"namespace": "default", "name": "web-1", "uid": "4b0f8a4e-1"}
 
@@ -22,7 +28,8 @@ def test_malformed_pod_uids_are_rejected(uid: str) -> None:
 
 async def test_the_next_process_keeps_a_pod_until_its_network_is_gone(tmp_path: Path) -> None:
     def members() -> PodRegistry:
-        def login(visitor: PodJoinRequest) -> LoginFunction:
+        def login(record: PodRecord) -> LoginFunction:
+            visitor = record.visitor
             return lambda: ProxyIdentity(f"{visitor.name}-sidecar-proxy", f"for {visitor.credential}")
 
         return PodRegistry(tmp_path, Path("/networks"), "n1-virtual", False, login)

@@ -12,8 +12,7 @@ from rpc.grpc.status import CallError
 
 
 async def test_a_server_that_hangs_is_left_for_the_next(monkeypatch):
-    monkeypatch.setattr(client, "PING_INTERVAL", 0.01)
-    monkeypatch.setattr(relay, "SERVER_TIMEOUT", 0.5)
+    monkeypatch.setattr(client, "CONNECT_TIMEOUT", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as hanging:  # Only its kernel answers.
         servers, path = [f"127.0.0.1:{hanging.getsockname()[1]}", "127.0.0.1:0"], f"\0{uuid.uuid4()}"
         node = relay.XdsRelay(servers, None, "server")

@@ -24,13 +24,14 @@ async def test_keepalive_tells_an_idle_server_from_one_that_hangs(monkeypatch):
     listener = await asyncio.get_running_loop().create_server(server.make_protocol, "127.0.0.1", 0)
     call = await client.start_call(f"127.0.0.1:{listener.sockets[0].getsockname()[1]}", None, "server", "/a/b")
     try:
-        call.keep_alive(60)
+        monkeypatch.setattr(client, "PING_TIMEOUT", 60)
+        call.keep_alive()
         response = asyncio.ensure_future(call.receive())
         await until_async(lambda: len(pings) > 2)
         call.send(b"hello")
         call.finish()
         assert await response == b"hello"
-        call.keep_alive(0.1)
+        monkeypatch.setattr(client, "PING_TIMEOUT", 0.1)
         with pytest.raises(CallError, match="has not answered"):
             await call.receive()
     finally:

@@ -30,7 +30,8 @@ from agent.cli.commands.connect.gateway import (
     to_ready_address,
 )
 from agent.cli.commands.connect.proxy import fetch_proxy, find_sidecar
-from agent.cli.commands.connect.service_token import is_stored_token, obtain_service_token
+from agent.cli.commands.connect.service_token import find_token_source, is_stored_token, obtain_service_token
+from agent.cli.commands.connect.token_renewal import find_renewal, serve_renewal, with_renewal
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, default_values
 from agent.cli.output import fail
@@ -71,6 +72,8 @@ def run(flags: Flags) -> int:
     problem = _check_flags(flags)
     if problem:
         return fail(problem)
+    if (renewal := find_renewal()) is not None:
+        return serve_renewal(renewal, find_token_source(flags, renewal.service, renewal.namespace) or str)
     try:
         if flags["systemd"]:
             return _run_as_unit(flags)
@@ -78,6 +81,9 @@ def run(flags: Flags) -> int:
             _run_envoy(flags)
         settings = with_traffic_key(_collect_settings(flags)._replace(for_others=True))
         print(json.dumps(compose_bootstrap(settings), indent=2))
+        if sys.stderr.isatty():  # Consul writes nothing there, and scripts may rely on that.
+            options = " ".join(drain_options(()))
+            print(f"Start Envoy with `{options}`, or denied connections stay open for ten minutes", file=sys.stderr)
         return 0
     except BootstrapError as error:
         raise CommandError(f"failed to generate the bootstrap configuration: {error}") from None
@@ -105,6 +111,9 @@ def _run_envoy(flags: Flags) -> NoReturn:
         settings = settings._replace(admin=_choose_admin(settings, label, words))
     elif not settings.admin.port:
         settings = settings._replace(admin=choose_port(settings.admin))
+    service = settings.service if is_stored_token(flags, create_client(flags)) else ""
+    if find_token_source(flags, service, settings.namespace) is not None:
+        settings = with_renewal(settings, ["connect", "envoy", *flags.words], service, settings.namespace)
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)

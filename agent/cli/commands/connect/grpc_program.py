@@ -9,13 +9,14 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.commands.connect.envoy_grpc import check_grpc_port, find_grpc_port
-from agent.cli.commands.connect.service_token import is_stored_token, obtain_service_token
+from agent.cli.commands.connect.service_token import find_token_source, is_stored_token, obtain_service_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from connect_proxy.proxyless.directory import ENVIRONMENT_FILE, ProgramDirectory
-from connect_proxy.proxyless.link import AgentAccess, ProgramLink
+from connect_proxy.proxyless.link import AgentAccess, ProgramLink, RenewalError
 from connect_proxy.proxyless.runner import run_link, run_program
 from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh.proxyless.bootstrap import Subject
 from model.go.errors import format_address, go_text
 from model.namespaces import stored
@@ -67,6 +68,18 @@ def serve(link: ProgramLink, work: Callable[[], Awaitable[int]]) -> int:
         raise CommandError(f"Error: cannot start the program: {go_text(error)}") from None
 
 
+def explain_failures(renew: Callable[[str], str]) -> Callable[[str], str]:
+    """Return `renew` for an `AgentAccess`, which does not know the errors of commands."""
+
+    def attempt(refused: str) -> str:
+        try:
+            return renew(refused)
+        except (ApiError, CommandError) as error:
+            raise RenewalError(str(error)) from None
+
+    return attempt
+
+
 def _fetch_instance(api: ApiClient, instance_id: str) -> dict[str, Any]:
     instance: dict[str, Any] | None = api.find(f"/v1/agent/service/{instance_id}")
     if instance is None:
@@ -80,9 +93,9 @@ def _fetch_instance(api: ApiClient, instance_id: str) -> dict[str, Any]:
 
 
 def _find_access(flags: Flags, api: ApiClient, instance: dict[str, Any]) -> AgentAccess:
-    token = api.token
-    if is_stored_token(flags, api):
-        token = obtain_service_token(api, instance["Service"], instance.get("Namespace") or "")
+    service, namespace = instance["Service"] if is_stored_token(flags, api) else "", instance.get("Namespace") or ""
+    token = obtain_service_token(api, service, namespace) if service else api.token
+    renew = find_token_source(flags, service, namespace)
     port, tls = find_grpc_port(flags, api), None
     if not port.address.port:
         raise CommandError("Error: -grpc-addr must be host:port")
@@ -91,4 +104,4 @@ def _find_access(flags: Flags, api: ApiClient, instance: dict[str, Any]) -> Agen
         tls = trusting_context(pem=port.authorities)
         tls.check_hostname = False  # As for Envoy.
         tls.set_alpn_protocols(["h2"])
-    return AgentAccess([format_address(*port.address)], tls, "localhost", token)
+    return AgentAccess([format_address(*port.address)], tls, "localhost", token, renew and explain_failures(renew))

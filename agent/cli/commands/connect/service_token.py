@@ -3,8 +3,10 @@
 import contextlib
 import os
 import socket
+from collections.abc import Callable
 from typing import Any
 
+from agent.cli.client import create_client, find_token_file
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
@@ -15,6 +17,18 @@ def is_stored_token(flags: Flags, api: ApiClient) -> bool:
     """Return whether the client has the operator's stored token, rather than one from flags or environment."""
     in_environment = os.environ.get("CONSUL_HTTP_TOKEN") or os.environ.get("CONSUL_HTTP_TOKEN_FILE")
     return bool(api.token) and not (flags["token"] or flags["token-file"] or in_environment)
+
+
+def find_token_source(flags: Flags, service: str, namespace: str) -> Callable[[str], str] | None:
+    """Return a function from a proxy's refused token to its next one; None if the token cannot change.
+
+    `service` is "" unless the token came from `obtain_service_token`. The function raises CommandError, ApiError.
+    """
+    if service:
+        return lambda refused: obtain_service_token(create_client(flags), service, namespace, refused)
+    if os.path.isfile(find_token_file(flags.values)):  # A pipe can be read only once.
+        return lambda refused: create_client(flags).token
+    return None
 
 
 def obtain_service_token(api: ApiClient, service: str, namespace: str, previous: str = "") -> str:

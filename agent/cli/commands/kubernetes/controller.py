@@ -180,9 +180,9 @@ def controller(flags: Flags) -> int:
 async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None:
     from http_client.api.client import AsyncApiClient
     from kubernetes_controller.client.api import KubernetesApi
-    from kubernetes_controller.controller import run_controller
+    from kubernetes_controller.controller import SERVER_TIMEOUT, run_controller
 
-    await run_controller(KubernetesApi(access), AsyncApiClient(config), settings)
+    await run_controller(KubernetesApi(access), AsyncApiClient(config, SERVER_TIMEOUT), settings)
 
 
 def server(flags: Flags) -> int:

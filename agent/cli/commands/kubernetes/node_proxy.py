@@ -23,7 +23,7 @@ from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
-from kubernetes_controller.nodes.pod_registry import PodJoinRequest, PodRegistry, ProxyIdentity
+from kubernetes_controller.nodes.pod_registry import LoginFunction, PodRecord, PodRegistry, ProxyIdentity
 from kubernetes_controller.nodes.proxy import ACCEPTED, READY, EnvoyAdmin, NodeProxy
 from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
@@ -82,15 +82,17 @@ def _drop_privileges() -> None:
 async def _serve(flags: Flags, node: str, state: Path) -> int:
     servers = ServerPool(flags, flags["ca-file"])
 
-    def login(visitor: PodJoinRequest) -> "_LoginAttempt":
+    def login(record: PodRecord) -> LoginFunction:
+        visitor = record.visitor
         pod = PodIdentity(visitor.namespace, visitor.name, visitor.uid, node)
-        return _LoginAttempt(PodLogin(servers, pod, visitor.auth_method, lambda: visitor.credential))
+        pod_login = PodLogin(servers, pod, visitor.auth_method, lambda: visitor.credential)
+        return functools.partial(_renew_token, pod_login, record) if record.proxy_id else _LoginAttempt(pod_login)
 
     tls = trusting_context(flags["ca-file"]) if flags["ca-file"] else None
     server_addresses = [format_address(name, flags["grpc-port"]) for name in servers.names]
-    relay = XdsRelay(server_addresses, tls, naming.servers_name(flags["datacenter"]))
     networks = Path(flags["networks"])
     members = PodRegistry(state, networks, node, has_ipv6(), login)
+    relay = XdsRelay(server_addresses, tls, naming.servers_name(flags["datacenter"]), members.note_refusals)
     with tempfile.TemporaryDirectory() as temporary_directory:
         command = _compose_command(flags, node, Path(temporary_directory))
         await relay.listen(f"{temporary_directory}/{XDS_SOCKET}")
@@ -143,6 +145,13 @@ class _LoginAttempt:
         return ProxyIdentity(
             registration["ID"], self._login.token, namespace_of(registration), pod_key_of(registration)
         )
+
+
+def _renew_token(login: PodLogin, record: PodRecord) -> ProxyIdentity | str:
+    try:
+        return ProxyIdentity(record.proxy_id, login.renew(record.token), record.namespace, record.pod)
+    except (ApiError, CommandError) as error:
+        return f"it may log in again; restart the Pod if its service account's token has expired: {error}"
 
 
 def join(flags: Flags) -> int:

@@ -3,10 +3,12 @@
 Kept small, since it is loaded in every Pod until Envoy takes over.
 """
 
+import contextlib
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from agent.cli.client import list_servers, read_api_config
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
@@ -88,14 +90,39 @@ class PodLogin:
                     raise
                 self._auth_method = ""  # Manifests cannot know whether external servers use ACLs.
         try:
-            return self._choose(self._list_proxies())
+            return self._choose(self._list_proxies(self.token))
         except ApiError as error:
             if self.token and isinstance(error.cause, ACLNotFound):
                 # The token was deleted, by an operator or by a controller that knows only the Pod's predecessor.
                 self.token = ""
             raise
 
-    def _list_proxies(self) -> list[dict[str, Any]]:
+    def renew(self, refused: str) -> str:
+        """Return a token that may run the Pod's proxy: `refused` if it may after all. Raises ApiError, CommandError.
+
+        The other one is logged out, so that attempts leave no tokens behind.
+        """
+        if self._is_usable(refused):
+            return refused
+        token = unused = self._log_in()
+        try:
+            if not self._is_usable(token):
+                raise CommandError("the Pod is not in the catalog, or may not write its service")
+            unused = refused
+            return token
+        finally:
+            with contextlib.suppress(ApiError):  # It may be gone; otherwise the controller deletes it.
+                self._servers.request("POST", "/v1/acl/logout", unused)
+
+    def _is_usable(self, token: str) -> bool:
+        try:
+            return any(self._may_run(token, proxy) for proxy in self._list_proxies(token))
+        except ApiError as error:
+            if isinstance(error.cause, ACLNotFound):
+                return False
+            raise
+
+    def _list_proxies(self, token: str) -> list[dict[str, Any]]:
         """Return the Pod's proxies in all namespaces, with central defaults."""
         pod = self._pod
         query_filter = f'{self._kind_filter} and Meta["{POD_UID}"] == "{pod.uid}"'
@@ -103,11 +130,11 @@ class PodLogin:
             query_filter += f' and Proxy.DestinationServiceName == "{self._service}"'
         path, query = f"/v1/catalog/node-services/{pod.node}", {"filter": query_filter, "merge-central-config": True}
         try:
-            result = self._servers.request("GET", path, self.token, ns=ANY_NAMESPACE, **query)
+            result = self._servers.request("GET", path, token, ns=ANY_NAMESPACE, **query)
         except ApiError as error:
             if error.status != 400:
                 raise
-            result = self._servers.request("GET", path, self.token, **query)  # Namespaces are not enabled.
+            result = self._servers.request("GET", path, token, **query)  # Namespaces are not enabled.
         return list((result or {}).get("Services") or ())
 
     def _choose(self, proxies: list[dict[str, Any]]) -> dict[str, Any] | None:
@@ -116,23 +143,23 @@ class PodLogin:
         self._is_refused = False
         if not self.token or not proxies:
             return next(iter(proxies), None)
-        proxy = next(filter(self._may_run, proxies), None)
+        proxy = next((item for item in proxies if self._may_run(self.token, item)), None)
         # Permissions are set up before the registration, but possibly after the login: a Pod may have several service
         # identities, and a gateway also has a role.
         if (proxy is None or proxy.get("Kind", "").endswith("-gateway")) and not self._has_renewed:
             early_token, self.token = self.token, self._log_in()
             self._has_renewed = True
             self._servers.request("POST", "/v1/acl/logout", early_token)
-            proxy = next(filter(self._may_run, proxies), None)
+            proxy = next((item for item in proxies if self._may_run(self.token, item)), None)
         self._is_refused = proxy is None
         return proxy
 
-    def _may_run(self, proxy: dict[str, Any]) -> bool:
+    def _may_run(self, token: str, proxy: dict[str, Any]) -> bool:
         service = (proxy.get("Proxy") or {}).get("DestinationServiceName") or proxy["Service"]
         permission = {"Resource": "service", "Segment": service, "Access": "write"}
         if namespace := proxy.get("Namespace"):
             permission["Namespace"] = namespace
-        return bool(self._servers.request("POST", "/v1/internal/acl/authorize", self.token, [permission])[0]["Allow"])
+        return bool(self._servers.request("POST", "/v1/internal/acl/authorize", token, [permission])[0]["Allow"])
 
     def _log_in(self) -> str:
         """Log in; returns the token. Its metadata lets the controller delete it once the Pod is gone."""

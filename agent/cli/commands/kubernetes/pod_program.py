@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from agent.cli.commands.connect.grpc_program import open_directory, serve
-from agent.cli.commands.kubernetes.pod_login import PodIdentity, namespace_of
+from agent.cli.commands.connect.grpc_program import explain_failures, open_directory, serve
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, namespace_of
 from agent.cli.flags import Flags
 from connect_proxy.proxyless.link import AgentAccess, ProgramLink
 from connect_proxy.proxyless.runner import serve_readiness
@@ -16,13 +16,21 @@ from rpc.contexts import trusting_context
 
 
 def serve_program(
-    flags: Flags, pod: PodIdentity, instance: dict[str, Any], servers: Sequence[str], ca: str, token: str, ready: int
+    flags: Flags,
+    pod: PodIdentity,
+    instance: dict[str, Any],
+    servers: Sequence[str],
+    ca: str,
+    login: PodLogin,
+    ready: int,
 ) -> int:
     """Run until a signal; `ca` is that of the servers (PEM), `ready` the port for probes. Raises CommandError."""
     addresses = [format_address(name, flags["grpc-port"]) for name in servers]
     tls = trusting_context(pem=ca) if ca else None
     link = ProgramLink(
-        AgentAccess(addresses, tls, naming.servers_name(flags["datacenter"]), token),
+        AgentAccess(
+            addresses, tls, naming.servers_name(flags["datacenter"]), login.token, explain_failures(login.renew)
+        ),
         Subject(instance["ID"], namespace_of(instance), pod.node, pod.uid),
         open_directory(flags["grpc-dir"], is_in_pod=True),
     )

@@ -11,6 +11,7 @@ from typing import Any
 
 from agent.cli.commands.connect.envoy import check_version, exec_envoy, find_binary, with_traffic_key
 from agent.cli.commands.connect.envoy_hot_restart import drain_options
+from agent.cli.commands.connect.token_renewal import find_renewal, serve_renewal, with_renewal
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -45,11 +46,13 @@ def run(flags: Flags) -> int:
         login = PodLogin(
             servers, pod, flags["auth-method"], credential, flags["service"], flags["number"], bool(flags["grpc-dir"])
         )
+        if (renewal := find_renewal()) is not None:
+            return serve_renewal(renewal, login.renew)
         proxy = _wait_for_registration(login)
-    if flags["grpc-dir"]:
-        from agent.cli.commands.kubernetes.pod_program import serve_program
+        if flags["grpc-dir"]:
+            from agent.cli.commands.kubernetes.pod_program import serve_program
 
-        return serve_program(flags, pod, proxy, servers.names, authority, login.token, READY_PORT)
+            return serve_program(flags, pod, proxy, servers.names, authority, login, READY_PORT)
     settings = proxy["Proxy"].get("Config") or {}
     if flags["metrics-port"]:
         settings.setdefault("envoy_prometheus_bind_addr", f"0.0.0.0:{flags['metrics-port']}")
@@ -78,6 +81,7 @@ def run(flags: Flags) -> int:
             ready=Address("::" if ":" in proxy.get("Address", "") else "0.0.0.0", READY_PORT + flags["number"]),
             release=_find_release(binary),
         )
+        options = with_renewal(options, ["kubernetes", "proxy", *flags.words])
         bootstrap = compose_bootstrap(with_traffic_key(options))
     except BootstrapError as error:
         return fail(f"Error: the proxy's settings are invalid: {error}")
