@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import select
+import socket
 import subprocess
 import sys
 import tempfile
@@ -23,11 +25,14 @@ from kubernetes_controller.client.objects import Pod
 from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.services.memberships import without_service
 from kubernetes_controller.services.registrations import pod_registrations
+from mesh.services.labels import POD_UID
+from mesh.services.native import GRPC_NATIVE
 from tests.support.kubernetes.app import APP, ask
 from tests.support.netns import Host, Network
 from tests.support.process import Agent
 from tests.support.servers import PORTS, ServerInNamespace
 from tests.support.tools import lacking, need_root
+from tests.support.waiting import until
 
 ROOT = "6f1f9a0c-52f4-4f0c-9d2f-0a4a1d2c3b4e"
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -214,3 +219,41 @@ def test_one_envoy_serves_all_pods_of_a_node_and_its_successor_takes_over(cluste
 
 def said(cluster: Cluster) -> str:
     return cluster.server.log.read_text()
+
+
+def list_tokens(cluster: Cluster, host: Host) -> list[dict[str, Any]]:
+    tokens = cluster.server.json("GET", f"/v1/acl/tokens?authmethod=pods&token={ROOT}")
+    return [token for token in tokens if f"uid-{host.name}" in token["Description"]]
+
+
+def test_a_grpc_pod_logs_in_again_without_a_restart(cluster: Cluster) -> None:
+    host = cluster.network.host("grpc-1")
+    meta = {POD_UID: f"uid-{host.name}", GRPC_NATIVE: "true"}
+    service = {"ID": host.name, "Service": "job", "Address": host.address, "Port": 9000, "Meta": meta}
+    put(cluster.server, "/v1/catalog/register", {"Node": "n1-virtual", "Address": host.address, "Service": service})
+    with tempfile.TemporaryDirectory() as folder, proxy(cluster, host, "job", f"-grpc-dir={folder}") as log:
+        cluster.server.until(lambda: Path(folder, "current").exists())
+        (deleted,) = list_tokens(cluster, host)
+        cluster.server.json("DELETE", f"/v1/acl/token/{deleted['AccessorID']}?token={ROOT}")
+        until(lambda: "connected to the agent" in log.read_text(), logs=log.read_text)
+        assert len(list_tokens(cluster, host)) == 1
+
+
+def test_a_proxy_leaves_a_server_that_accepts_connections_but_hangs(cluster: Cluster) -> None:
+    host = cluster.network.host("web-3")
+    register(cluster, host, "lost", "lost")
+
+    def read_admin(path: str) -> str:
+        with host.inside():
+            return ask(19000, path)
+
+    with host.inside():  # Only its kernel answers. Envoy may begin with any address.
+        hanging = socket.create_server(("127.0.0.1", 8502))
+    with hanging:
+        for _ in range(20):
+            with proxy(cluster, host, "lost", f"-servers={cluster.server.host},127.0.0.1") as log:
+                until(lambda: read_admin("/ready") == "LIVE\n", logs=log.read_text)
+                if select.select([hanging], [], [], 0)[0]:
+                    until(lambda: "127.0.0.1:8502::health_flags::/failed_outlier_check" in read_admin("/clusters"))
+                    return
+    pytest.fail("Envoy never tried the server that hangs")

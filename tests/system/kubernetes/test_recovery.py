@@ -1,0 +1,122 @@
+"""Running Pods recover by themselves when the servers are restored from an older snapshot, or have lost all data."""
+
+import base64
+import json
+import shutil
+import sys
+from collections.abc import Iterator
+from http.client import HTTPException
+from typing import Any
+
+import pytest
+
+from tests.support.kubernetes.app import APP, ask
+from tests.support.kubernetes.control_plane import ControlPlane
+from tests.support.process import LICTOR
+from tests.system.kubernetes.installation import manifests, rolled_out
+
+pytestmark = [
+    pytest.mark.xdist_group("recovery"),
+    pytest.mark.timeout(900),
+]
+
+SNAPSHOT = "/tmp/old.snap"
+PROXIES = {"web": "pod", "shop": "node"}
+"""The kind of proxy of each application."""
+
+
+def on_server(kubernetes: ControlPlane, *words: str, arguments: tuple[str, ...] = ()) -> str:
+    token = base64.b64decode(kubernetes.get("secret", "lictor", "-n", "lictor")["data"]["token"]).decode()
+    command = "lictor", *words, f"-token={token}", *arguments
+    return kubernetes.kubectl("exec", "-n", "lictor", "lictor-server-0", "--", *command)
+
+
+def apply(kubernetes: ControlPlane, version: str, kind: str, name: str, spec: Any, **metadata: Any) -> None:
+    about = {"name": name, "namespace": "store", **metadata}
+    kubernetes.apply(json.dumps({"apiVersion": version, "kind": kind, "metadata": about, "spec": spec}))
+
+
+def allow(kubernetes: ControlPlane, action: str) -> None:
+    for name in PROXIES:
+        spec = {"destination": {"name": name}, "sources": [{"name": "*", "action": action}]}
+        apply(kubernetes, "consul.hashicorp.com/v1alpha1", "ServiceIntentions", name, spec)
+
+
+def expect_calls(kubernetes: ControlPlane, are_allowed: bool) -> None:
+    def call(source: str, target: str) -> bool:
+        address = kubernetes.get("service", target, "-n", "store")["spec"]["clusterIP"]
+        with kubernetes.inside(source, "store"):
+            try:
+                return ask(80, host=address) == target
+            except (OSError, HTTPException, AssertionError):
+                return False
+
+    kubernetes.until(lambda: call("web", "shop") == call("shop", "web") == are_allowed, f"allowed: {are_allowed}")
+
+
+def expect_ingress(kubernetes: ControlPlane, target: str) -> None:
+    backend = {"service": {"name": target, "port": {"number": 80}}}
+    apply(
+        kubernetes, "networking.k8s.io/v1", "Ingress", "edge", {"ingressClassName": "lictor", "defaultBackend": backend}
+    )
+
+    def call() -> bool:
+        address = kubernetes.get("ingress", "edge", "-n", "store")["status"]["loadBalancer"]["ingress"][0]["ip"]
+        with kubernetes.inside():
+            return ask(80, host=address) == target
+
+    kubernetes.until(call, f"the Ingress leads to {target}")
+
+
+@pytest.fixture(scope="module")
+def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    """Two applications and a gateway, and a snapshot that is older than they are."""
+    pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
+    images = {"lictor": [LICTOR], "app": [sys.executable, str(APP), "8080"]}
+    with ControlPlane(tmp_path_factory.mktemp("recovery"), images) as plane:
+        plane.apply(manifests("-servers=1", "-controllers=1", "-proxies=both"))
+        rolled_out(plane, "deployment", "lictor-controller", "lictor")
+        plane.until(lambda: "kubernetes" in on_server(plane, "acl", "auth-method", "list"), "Pods may log in")
+        on_server(plane, "snapshot", "save", arguments=(SNAPSHOT,))
+        plane.kubectl("create", "namespace", "store")
+        plane.kubectl("label", "namespace", "store", "consul.hashicorp.com/connect-inject=true")
+        for name, proxy in PROXIES.items():
+            plane.kubectl("create", "serviceaccount", name, "-n", "store")
+            plane.kubectl("create", "service", "clusterip", name, "--tcp=80:8080", "-n", "store")
+            spec = {"serviceAccountName": name, "containers": [{"name": "app", "image": "app", "args": [name]}]}
+            apply(plane, "v1", "Pod", name, spec, labels={"app": name}, annotations={"lictor.io/proxy": proxy})
+        plane.kubectl("wait", "--for=condition=Ready", "--timeout=300s", "pods", "--all", "-n", "store")
+        allow(plane, "allow")
+        expect_calls(plane, True)
+        expect_ingress(plane, "web")
+        yield plane
+
+
+def expect_recovery(kubernetes: ControlPlane, ingress_target: str) -> None:
+    """Each kind of proxy gets a change, without a restart and with one token."""
+    expect_ingress(kubernetes, ingress_target)
+    expect_calls(kubernetes, True)
+    allow(kubernetes, "deny")
+    expect_calls(kubernetes, False)
+    allow(kubernetes, "allow")
+    expect_calls(kubernetes, True)
+    for pod in kubernetes.get("pods", "--all-namespaces"):
+        statuses = pod["status"]["containerStatuses"] + pod["status"].get("initContainerStatuses", [])
+        assert not any(status["restartCount"] for status in statuses), pod["metadata"]["name"]
+    tokens = json.loads(on_server(kubernetes, "acl", "token", "list", "-format=json"))
+    assert sum(bool(token.get("AuthMethod")) for token in tokens) == len(PROXIES) + 1
+
+
+def test_pods_recover_from_the_restore_of_an_older_snapshot(kubernetes: ControlPlane) -> None:
+    on_server(kubernetes, "snapshot", "restore", arguments=(SNAPSHOT,))
+    expect_recovery(kubernetes, "shop")
+
+
+def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlPlane) -> None:
+    kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=0", "-n", "lictor")
+    kubernetes.until(lambda: "lictor-server" not in kubernetes.kubectl("get", "pods", "-n", "lictor"), "it is gone")
+    (disk,) = kubernetes.folder.glob("**/disks/lictor/*")
+    shutil.rmtree(disk)
+    kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=1", "-n", "lictor")
+    rolled_out(kubernetes, "statefulset", "lictor-server", "lictor")
+    expect_recovery(kubernetes, "web")
