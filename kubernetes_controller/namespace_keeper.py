@@ -75,7 +75,7 @@ class NamespaceKeeper:
         self._lock = asyncio.Lock()
         self._is_in_use = False
         self.changed = Signal[()]()
-        """Emitted when a move takes a step, and when `is_in_use` becomes true."""
+        """Emitted when a move takes a step, when `is_in_use` becomes true, and when a namespace has been lost."""
         self._queue = context.reconciler.add("moving the namespace", self._follow_label)
         self._queue.watch(self._namespaces, self._namespace_changed)
         context.reconciler.add_singleton(
@@ -87,6 +87,10 @@ class NamespaceKeeper:
         prefix = self.map.mirroring.prefix
         names = map(spelled, self._rows if self.map.mirroring.is_enabled else ())
         return {*self.map.steps, *(name.removeprefix(prefix) for name in names if name.startswith(prefix))}
+
+    def list_versions(self) -> dict[str, int]:
+        """Return the index at which each namespace was created."""
+        return {name: row.get("CreateIndex", 0) for name, row in self._rows.items()}
 
     def is_enabled(self) -> bool:
         """Return whether the servers have namespaces."""
@@ -109,8 +113,10 @@ class NamespaceKeeper:
     async def refresh(self) -> None:
         """Read the namespaces, and resume the moves into existing ones. Raises ApiError."""
         async with self._lock:
-            self._rows = await list_namespaces(self._cluster)
+            before, self._rows = self._rows, await list_namespaces(self._cluster)
             self._is_in_use &= bool(self._rows)  # After a restore, they may have to be enabled again.
+        if before.keys() - self._rows.keys():
+            self.changed.emit()
         for namespace in self._namespaces:
             name, step = namespace.metadata.name, namespace.metadata.labels.get(MOVE, "")
             if step and name not in self.map.steps and mirrored_from(self._rows.get(self.map.mirror(name), {})) == name:

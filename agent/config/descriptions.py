@@ -423,7 +423,7 @@ KEYS: dict[str, tuple[object, str]] = {
     "performance.grpc_keepalive_interval": ("30s", "How long a gRPC client may be silent before it is pinged."),
     "performance.grpc_keepalive_timeout": (
         "20s",
-        "How long it may then take to answer before it is dropped; see [silence](networks.md#silent-connections).",
+        "How long it may then take to answer before it is dropped; see [silence](streams.md#silent-connections).",
     ),
     "performance.lease_reads": (
         False,

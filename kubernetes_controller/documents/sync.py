@@ -292,9 +292,9 @@ class ConfigEntrySync:
         return _Draft(resources, translation, submission, binding)
 
     async def _submit(self, draft: "_Draft", entries: dict[EntryKey, Any]) -> list[Problem]:
-        """Send the documents to the servers, unless they and the entries are unchanged; returns their problems."""
+        """Send the documents to the servers, unless they, entries and namespaces are unchanged; returns problems."""
         submission = draft.submission
-        digest = submission.digest, self._list_versions(entries)
+        digest = submission.digest, self._list_versions(entries), self._keeper.list_versions()
         if self._submitted[0] == digest:
             return self._submitted[1]
         body, acknowledged, self._acknowledged = submission.body, self._acknowledged, None

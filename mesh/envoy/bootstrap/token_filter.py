@@ -16,6 +16,7 @@ class TokenChannel(NamedTuple):
 
 
 # Lua's own `io` would open the pipe anew, in blocking mode. Other calls on the cluster have other credentials.
+# Waiting for trailers holds back no messages.
 _SCRIPT = """
 local has_ffi, ffi = pcall(require, "ffi")
 if has_ffi then ffi.cdef("long pread(int, void *, size_t, long); long write(int, const void *, size_t);") end
@@ -28,10 +29,13 @@ function envoy_on_request(request)
   if token then request:headers():replace("x-consul-token", token) end
 end
 function envoy_on_response(response)
+  if not response:streamInfo():dynamicMetadata():get("lictor") then return end
   local status = response:headers():get("grpc-status")
-  if (status == "16" or status == "7") and response:streamInfo():dynamicMetadata():get("lictor") then
-    ffi.C.write(%(refusals)d, "\\n", 1)
+  if not status then
+    local trailers = response:trailers()
+    status = trailers and trailers:get("grpc-status")
   end
+  if status == "16" or status == "7" then ffi.C.write(%(refusals)d, "\\n", 1) end
 end
 """
 _TYPE = "type.googleapis.com/envoy.extensions.filters.http."

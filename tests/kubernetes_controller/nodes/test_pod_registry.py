@@ -9,6 +9,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from eventloop.backoff import Backoff
+from kubernetes_controller.nodes import pod_registry
 from kubernetes_controller.nodes.pod_registry import (
     LoginFunction,
     PodJoinRequest,
@@ -16,6 +18,8 @@ from kubernetes_controller.nodes.pod_registry import (
     PodRegistry,
     ProxyIdentity,
 )
+from mesh import naming
+from tests.support.waiting import until_async
 
 WEB = {"namespace": "default", "name": "web-1", "uid": "4b0f8a4e-1"}
 
@@ -46,3 +50,20 @@ async def test_the_next_process_keeps_a_pod_until_its_network_is_gone(tmp_path: 
     assert found[0].token == "for secret" and found[0].network.path == "/networks/one"
     assert second.refresh({"other"}, lambda name: False) == [] and not os.listdir(tmp_path)
     await first.close()
+
+
+async def test_a_refused_pod_logs_in_again_with_its_credential(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def login(record: PodRecord) -> LoginFunction:
+        return lambda: ProxyIdentity(record.visitor.name, f"{record.token}+{record.visitor.credential}")
+
+    def list_tokens() -> list[str]:
+        return [proxy.token for proxy in registry.refresh({"a", "b"}, lambda name: True)]
+
+    monkeypatch.setattr(pod_registry, "login_backoff", lambda: Backoff(0))
+    registry = PodRegistry(tmp_path, Path("/networks"), "n1-virtual", False, login)
+    for name in "ab":
+        registry.register(name, msgspec.convert({**WEB, "name": name, "credential": name}, PodJoinRequest))
+    await until_async(lambda: list_tokens() == ["+a", "+b"])
+    registry.note_refusals([naming.service_label("b", ""), "unknown"])
+    await until_async(lambda: list_tokens() == ["+a", "+b+b"])
+    await registry.close()

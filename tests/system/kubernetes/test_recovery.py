@@ -37,8 +37,9 @@ def apply(kubernetes: ControlPlane, version: str, kind: str, name: str, spec: An
 
 
 def allow(kubernetes: ControlPlane, action: str) -> None:
+    sources = [{"name": "*", "namespace": "*", "action": action}]
     for name in PROXIES:
-        spec = {"destination": {"name": name}, "sources": [{"name": "*", "action": action}]}
+        spec = {"destination": {"name": name}, "sources": sources}
         apply(kubernetes, "consul.hashicorp.com/v1alpha1", "ServiceIntentions", name, spec)
 
 
@@ -74,7 +75,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     images = {"lictor": [LICTOR], "app": [sys.executable, str(APP), "8080"]}
     with ControlPlane(tmp_path_factory.mktemp("recovery"), images) as plane:
-        plane.apply(manifests("-servers=1", "-controllers=1", "-proxies=both"))
+        plane.apply(manifests("-servers=1", "-controllers=1", "-proxies=both", "-gateways"))
         rolled_out(plane, "deployment", "lictor-controller", "lictor")
         plane.until(lambda: "kubernetes" in on_server(plane, "acl", "auth-method", "list"), "Pods may log in")
         on_server(plane, "snapshot", "save", arguments=(SNAPSHOT,))
@@ -86,6 +87,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
             spec = {"serviceAccountName": name, "containers": [{"name": "app", "image": "app", "args": [name]}]}
             apply(plane, "v1", "Pod", name, spec, labels={"app": name}, annotations={"lictor.io/proxy": proxy})
         plane.kubectl("wait", "--for=condition=Ready", "--timeout=300s", "pods", "--all", "-n", "store")
+        apply(plane, "networking.k8s.io/v1", "IngressClass", "lictor", {"controller": "lictor.io/gateways"})
         allow(plane, "allow")
         expect_calls(plane, True)
         expect_ingress(plane, "web")

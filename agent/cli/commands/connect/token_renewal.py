@@ -27,7 +27,7 @@ VARIABLE = "LICTOR_TOKEN_RENEWAL"
 """A `Renewal` as JSON. After an upgrade, it comes from an older release."""
 SETTLING_TIME = 4.0
 """Seconds in which Envoy has reconnected with a new token. Refusals during this time may be about the old one."""
-QUIET_TIME = 10.0
+QUIET_TIME = 15.0
 """Seconds without a refusal after which the command exits, and leaves the waiting to the shell."""
 _SHELL = "/bin/sh"
 _SCRIPT = 'while read -r refusal; do "$@" || sleep 10; done'

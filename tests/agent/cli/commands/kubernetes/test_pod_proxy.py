@@ -9,6 +9,7 @@ import pytest
 
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.errors import CommandError
 from http_client.api.protocol import ApiError
 from mesh.services.labels import MAIN_SERVICE
 
@@ -109,3 +110,37 @@ def test_it_waits_for_its_credential_and_logs_in_again_when_its_token_is_gone(
     assert (login.token, proxy["ID"], servers.logins) == ("token 2", "web-1-web-sidecar-proxy", ["credential"] * 2)
     said = capsys.readouterr().err
     assert f"service account may log in: Error reading {file}: " in said
+
+
+class Renewing:
+    """Servers with some tokens, each of which may or may not run the proxy."""
+
+    def __init__(self, tokens: dict[str, bool], is_granted: bool) -> None:
+        self.tokens, self._is_granted = tokens, is_granted
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Log in or out, or find the gateway."""
+        if path == "/v1/acl/login":
+            self.tokens["new"] = self._is_granted
+            return {"SecretID": "new"}
+        if token not in self.tokens:
+            raise ApiError("Unexpected response code: 403 (ACL not found)", 403)
+        if path == "/v1/acl/logout":
+            return self.tokens.pop(token)
+        if path == AUTHORIZE:
+            return [{"Allow": self.tokens[token]}]
+        return {"Services": [{"ID": "edge-1", "Service": "edge", "Kind": "api-gateway"}]}
+
+
+@pytest.mark.parametrize(("tokens", "expected"), [({}, "new"), ({"old": False}, "new"), ({"old": True}, "old")])
+def test_a_renewal_leaves_one_token_that_may_run_the_proxy(tokens: dict[str, bool], expected: str) -> None:
+    servers = Renewing(dict(tokens), is_granted=True)
+    assert PodLogin(cast(ServerPool, servers), POD, "kubernetes", str).renew("old") == expected
+    assert servers.tokens == {expected: True}
+
+
+def test_a_failed_renewal_leaves_no_further_token() -> None:
+    servers = Renewing({"old": False}, is_granted=False)
+    with pytest.raises(CommandError, match="may not write its service"):
+        PodLogin(cast(ServerPool, servers), POD, "kubernetes", str).renew("old")
+    assert servers.tokens == {"old": False}
