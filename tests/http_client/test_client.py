@@ -524,3 +524,17 @@ def test_no_other_http_client_is_used() -> None:
             if any(name.startswith(("http.client", "urllib.request", "aiohttp.ClientSession")) for name in names):
                 found.add(str(path.relative_to(ROOT)))
     assert found == set()
+
+
+async def test_a_timeout_closes_the_idle_connections_of_a_pool() -> None:
+    pool = client.ConnectionPool()
+    async with keeping(9) as (url, asked), asyncio.timeout(60):
+        request = Request("GET", url)
+        with pytest.raises(TimeoutError):
+            async with client.send(request, pool=pool):
+                async with client.send(request, pool=pool) as response:
+                    await response.read(9)
+                raise TimeoutError
+        async with client.send(request, pool=pool):
+            pool.close()
+    assert asked[-1] != 1

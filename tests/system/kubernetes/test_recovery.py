@@ -107,6 +107,9 @@ def expect_recovery(kubernetes: ControlPlane, ingress_target: str) -> None:
         assert not any(status["restartCount"] for status in statuses), pod["metadata"]["name"]
     tokens = json.loads(on_server(kubernetes, "acl", "token", "list", "-format=json"))
     assert sum(bool(token.get("AuthMethod")) for token in tokens) == len(PROXIES) + 1
+    for kind in ("auth-method", "role", "binding-rule"):  # The controller compares them without writing.
+        rows = json.loads(on_server(kubernetes, "acl", kind, "list", "-format=json"))
+        assert rows and all(row["ModifyIndex"] == row["CreateIndex"] for row in rows), kind
 
 
 def test_pods_recover_from_the_restore_of_an_older_snapshot(kubernetes: ControlPlane) -> None:

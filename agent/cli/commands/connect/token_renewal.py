@@ -108,7 +108,7 @@ def _replace_token(token_file: int, renew: Callable[[str], str]) -> str:
     except (ApiError, CommandError) as error:
         return f"cannot get another one: {error}"
     if token in ("", refused):
-        return "there is no other one"
+        return "it keeps that one, which is valid or has no replacement"
     os.pwrite(token_file, f"{token}\n".encode(), 0)
     return "it has a new one now"
 
