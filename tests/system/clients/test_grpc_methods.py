@@ -124,7 +124,7 @@ async def test_every_served_method_has_a_test(monkeypatch: pytest.MonkeyPatch) -
     sources = [file for package in PACKAGES for file in (ROOT / package).rglob("*.py")]
     places = sum(file.read_text().count(" GrpcServer(") for file in sources)
     tables: list[Any] = []
-    monkeypatch.setattr(GrpcServer, "__init__", lambda _, methods, *__: tables.append(methods))
+    monkeypatch.setattr(GrpcServer, "__init__", lambda _, methods, *__, **___: tables.append(methods))
     config, _ = load_config(["-dev"])
     agent.agent.Agent(config, DataDir(config))  # Neither is started, so neither opens a port.
     XdsRelay([], None, "")

@@ -1,8 +1,10 @@
 """Proxies on a host whose tokens are refused, and whose connections to the agent fall silent."""
 
 import contextlib
+import os
 import signal
 import socket
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -128,3 +130,16 @@ def test_the_agent_drops_an_envoy_that_hangs(agent: Agent, tmp_path: Path) -> No
         until(lambda: "does not answer pings" in agent.log.read_text() and not is_connected())
         envoy.send_signal(signal.SIGCONT)
         until(is_connected)
+
+
+def test_a_printed_bootstrap_comes_with_the_options_for_draining_on_a_terminal(agent: Agent) -> None:
+    call(agent, "PUT", "agent/service/register", {"Name": "db", "Port": 1, "Connect": {"SidecarService": {}}})
+    words = "connect", "envoy", "-sidecar-for=db", "-bootstrap", f"-token={ROOT}"
+    assert not agent.cli(*words).stderr
+    command, environment = agent.command(*words)
+    screen, terminal = os.openpty()
+    with open(screen, "rb", buffering=0) as reader, open(terminal, "wb") as writer:
+        subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, stderr=writer, check=True, timeout=120)
+        writer.write(b"\n")
+        writer.flush()
+        assert b"--drain-time-s 5 --drain-strategy immediate" in reader.readline()
