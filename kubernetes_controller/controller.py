@@ -38,6 +38,7 @@ from kubernetes_controller.pods.injection import NATIVE_SIDECARS
 from kubernetes_controller.pods.transparency import can_default_to_transparent
 from kubernetes_controller.secrets import ensure_secret
 from kubernetes_controller.services.importer import ServiceImporter
+from kubernetes_controller.services.proxy_events import ProxyEvents
 from kubernetes_controller.services.startup_monitor import StartupMonitor
 from kubernetes_controller.services.sync import ServiceSync
 from kubernetes_controller.settings import ControllerSettings
@@ -154,6 +155,7 @@ async def _lead(context: ControllerContext, planner: Planner) -> None:
     PeeringSync(context, documents)
     Scaler(context, planner, services.pods)
     StartupMonitor(context, services.pods.registration_obstacle)
+    ProxyEvents(context, keeper)
     SwitchMonitor(context)
     if settings.show_in:
         ServiceImporter(context, ClusterRoleOwner(context.api, NAME))

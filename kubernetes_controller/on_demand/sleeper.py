@@ -20,7 +20,10 @@ DRAIN_TIME = 20.0
 STOP_TIMEOUT = 10.0
 """Seconds after which a Deployment that could not be scaled down gets its calls again."""
 OVERLAP = 2.0
-"""Seconds for which stand-ins stay beside a ready Pod."""
+"""Seconds for which stand-ins stay beside a ready Pod.
+
+This is no wait for an acknowledgement: a new Pod is ready only once its proxy is, and `LINGER` covers slow callers.
+"""
 LINGER = 60.0
 """Seconds after that for which calls to stand-ins are still passed on."""
 

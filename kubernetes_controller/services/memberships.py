@@ -1,6 +1,6 @@
 """Which services a Pod is an instance of, and how it joins and leaves them while it runs. Pure."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
 from kubernetes_controller.client.objects import Pod, Service, ServicePort
@@ -8,16 +8,23 @@ from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.port_protocols import is_undeclared, list_likely_http
 from mesh.services.ports import MAX_PORTS
 
-WARM_UP = 2.0
-"""Seconds in which the proxy of a running Pod prepares for another service, before that gets calls."""
+JOIN_TIMEOUT = 60.0
+"""Seconds after which a running Pod gets the calls of another service even if its proxy has not acknowledged that.
+
+It is enough for a proxy to find another server. Without a limit, a proxy that rejects something unrelated would keep
+the Service's selector from ever taking effect.
+"""
 OVERLAP = 3.0
-"""Seconds for which a Pod keeps getting the calls of a service that it has left: its successors need `WARM_UP`."""
+"""Seconds for which a Pod at least keeps getting the calls of a service that it has left, until successors appear."""
 DRAIN = 5.0
 """Seconds for which it still answers them after that."""
 MAX_UNLISTED_PORTS = 8
 """Maximum number of ports of no Service at which a proxy recognizes HTTP; each takes a listener."""
 STATEFUL_POD = "statefulset.kubernetes.io/pod-name"
 """The label of Pods that belong to a StatefulSet."""
+
+ServiceKey = tuple[str, str]
+"""lictor's namespace in stored form, and the name of a service."""
 
 
 class SelectingService(NamedTuple):
@@ -55,6 +62,11 @@ class Membership(NamedTuple):
     """False for the copy in the other namespace of a move, to which Kubernetes' addresses do not lead."""
     undeclared: tuple[int, ...] = ()
     """The Pod's ports that declare no protocol, but are likely to speak HTTP."""
+
+    @property
+    def key(self) -> ServiceKey:
+        """The service."""
+        return self.namespace, self.name
 
 
 def choose_memberships(
@@ -174,22 +186,34 @@ def _name_ports(pod: Pod, ports: Sequence[PodPort]) -> tuple[PodPort, ...]:
 class MembershipTransition:
     """Staggers changes to a running Pod's memberships: its proxy and its callers do not learn them at once."""
 
-    __slots__ = ("_changed_at", "current")
+    __slots__ = ("_changed_at", "current", "joining")
 
     def __init__(self) -> None:
         self.current: list[Membership] = []
         """What was last returned."""
+        self.joining: tuple[ServiceKey, ...] = ()
+        """The services whose calls the Pod does not get yet, because its proxy is not prepared for them."""
         self._changed_at: dict[tuple[str, str, str], float] = {}
         """When a membership began, ended or lost its addresses, for as long as that matters."""
 
-    def advance(self, wanted: Sequence[Membership], now: float) -> float | None:
-        """Update `current` for the memberships that the Pod should have; returns the seconds until it changes again."""
-        before = {(item.namespace, item.name): item for item in self.current}
+    def advance(
+        self,
+        wanted: Sequence[Membership],
+        now: float,
+        prepared: Container[ServiceKey] = (),
+        being_joined: Container[ServiceKey] = (),
+    ) -> float | None:
+        """Update `current` for the memberships that the Pod should have; returns the seconds until it changes again.
+
+        `prepared` are the new services that its proxy has acknowledged. It stays in a service that it has left while
+        that is `being_joined` by other Pods, or while it is joining another one itself.
+        """
+        before = {item.key: item for item in self.current}
         is_serving = any(item.is_ready for item in self.current)
         previous, self._changed_at = self._changed_at, {}
         waits: list[float] = []
 
-        def is_recent(change: str, key: tuple[str, str], seconds: float, has_begun: bool = True) -> bool:
+        def is_recent(change: str, key: ServiceKey, seconds: float, has_begun: bool = True) -> bool:
             since = previous.get((change, *key), now if has_begun else None)
             if since is None or since + seconds <= now:
                 return False
@@ -197,16 +221,21 @@ class MembershipTransition:
             waits.append(since + seconds - now)
             return True
 
-        self.current = []
+        self.current, self.joining = [], ()
         for item in wanted:
-            key = item.namespace, item.name
+            key = item.key
             old = before.pop(key, None)
-            if is_recent("joined", key, WARM_UP, old is None and is_serving):
+            if key not in prepared and is_recent("joined", key, JOIN_TIMEOUT, old is None and is_serving):
+                self.joining += (key,)
                 item = item._replace(is_ready=False)
             if old is not None and old.has_addresses > item.has_addresses and is_recent("moved", key, OVERLAP):
                 item = item._replace(has_addresses=True)
             self.current.append(item)
         for key, old in before.items() if wanted else ():
+            is_new = ("left", *key) not in previous
+            may_stay = old.is_ready and is_recent("stayed", key, JOIN_TIMEOUT + OVERLAP, is_new)
+            if may_stay and (self.joining or key in being_joined):
+                previous["left", *key] = now  # The overlap begins anew.
             if is_recent("left", key, OVERLAP + DRAIN, old.is_ready):
                 is_ready = old.is_ready and is_recent("left", key, OVERLAP)
                 self.current.append(old._replace(is_ready=is_ready, is_main=False, is_direct=False))

@@ -21,6 +21,7 @@ from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import describe_exception
 from kubernetes_controller.services.catalog import CatalogWriter, RegistrationSource
+from kubernetes_controller.services.joins import JoinTracker
 from kubernetes_controller.services.memberships import (
     Membership,
     MembershipTransition,
@@ -65,6 +66,7 @@ class PodSync:
         self.mesh_services = MeshServices()
         self._handovers: dict[Key, tuple[str, MembershipTransition]] = {}
         """With the UID of the Pod."""
+        self._joins = JoinTracker(context)
         self.problems: dict[Key, str] = {}
         """The Pods that were refused a service, which may be allowed once others have changed."""
         self.registering = Signal[Pod, Registrations]()
@@ -84,6 +86,7 @@ class PodSync:
         self.queue.watch(informers.slices, self._slice_changed)
         self.queue.watch(informers.pods, self._pod_changed)
         self.queue.watch(keeper.changed, self.requeue)  # Any Pod may have a moved service as an upstream.
+        self.queue.watch(self._joins.prepared, self.queue.add)
         self.catalog.watch_outdated(POD, self.queue)
 
     # Changes
@@ -182,6 +185,7 @@ class PodSync:
         if pod is None or (not before and self._awaits_endpoint(pod)):
             self._report_services(key, before, [], {})
             self.policies.release(key)
+            self._joins.note_written(key, {})
             await self.catalog.write(source, {})
             return
         if uid != pod.metadata.uid:
@@ -189,14 +193,16 @@ class PodSync:
         self._handovers[key] = pod.metadata.uid, handover
         settings = parse_annotations(pod, self._defaults)
         wanted, problems = self._memberships(pod, settings)
-        if (wait := handover.advance(wanted, asyncio.get_running_loop().time())) is not None:
+        now = asyncio.get_running_loop().time()
+        if (wait := handover.advance(wanted, now, self._joins.list_prepared(key), self._joins.services)) is not None:
             self.queue.add_after(key, wait)
+        self._joins.begin(key, handover.joining)
         settings = msgspec.structs.replace(settings, upstreams=tuple(self._place_upstreams(key[0], settings)))
         by_membership = {item: pod_registrations(pod, settings, item) for item in handover.current}
         desired = {name: body for bodies in by_membership.values() for name, body in bodies.items()}
         self.registering.emit(pod, desired)
         self.catalog.reserve(source, desired)
-        self.policies.set_needs(pod, frozenset((item.namespace, item.name) for item in handover.current))
+        self.policies.set_needs(pod, frozenset(item.key for item in handover.current))
         if problems:
             self.problems[key] = problems[0]
         try:
@@ -207,6 +213,8 @@ class PodSync:
                 await self._identities.write_grants()
                 await self.policies.grant(pod)
             await self.catalog.write(source, desired)
+            proxies = {item.key: [*ids][-1] for item, ids in by_membership.items() if item.key in handover.joining}
+            self._joins.note_written(key, proxies)
             self._report_services(key, before, wanted, by_membership)
         finally:
             if key not in self._stand_ins:

@@ -98,7 +98,7 @@ def _container_ports(pod: Pod) -> str:
 
 
 def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -> Registrations:
-    """Return the registrations of a Pod as one of its services, and of that service's proxy."""
+    """Return the registrations of a Pod as one of its services, and last of that service's proxy."""
     name, ports = membership.name, membership.ports
     number = [*settings.additional_services].index(name) + 1 if name in settings.additional_services else 0
     if number:  # It has a proxy of its own. Upstreams and metrics belong to the first one.

@@ -35,6 +35,7 @@ from model.namespaces import resolve, spelled
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, ServiceRef, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
+from model.structs.proxy_status import OUTDATED_CHECK
 
 
 def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -> CallPath:
@@ -135,6 +136,8 @@ class _ProxyCheck:
                 self._findings.fault(
                     "source-node-failed", f"The node {node}, where {self._call.source} runs, has failed"
                 )
+            elif check.check_id.startswith(OUTDATED_CHECK):  # It leads away only the callers of this proxy.
+                self._findings.warn("proxy-outdated", f"The caller's proxy is outdated: {describe_check(check)}")
             elif check.service_id == self._service.id:
                 self._findings.fault(
                     "source-proxy-failing",

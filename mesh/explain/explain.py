@@ -14,6 +14,7 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyRepo
 from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.grpc_programs import check_handshake, check_native_server
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
+from mesh.explain.mesh_gateways import check_mesh_gateways, uses_local_gateway
 from mesh.explain.pods import check_shared_port, find_deciding_service
 from mesh.explain.policies import check_access
 from mesh.explain.proxies import check_proxy, find_report
@@ -53,10 +54,12 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     _check_tls(cluster, findings)
     if call.source_peer:
         _check_export(call, cluster, findings)
+        check_mesh_gateways(call.destination, True, cluster, now, findings)
     if peer := path.peer or call.peer:
         mode = MeshGatewayConfig(mode=path.gateway_mode)
         target = msgspec.structs.replace(target_for(call.destination), peer=peer, mesh_gateway=mode)
-        check_target(target, call.source, cluster, findings)
+        if check_target(target, call.source, cluster, findings) and uses_local_gateway(target, cluster.datacenter):
+            check_mesh_gateways(call.destination, False, cluster, now, findings)
     elif (service := resolve_host(call, cluster, findings)) is not None:
         if service == call.destination and not call.source_peer:
             check_egress(call, cluster, findings)
@@ -189,6 +192,8 @@ class _Destination(NamedTuple):
         """Check the target that gets the calls of a branch, and the next ones if none of its instances takes them."""
         reached, rows = self._find_active_target(branch, findings)
         report_locality(reached, self.call.source, self.way.place, rows, findings)
+        if rows and uses_local_gateway(reached, self.cluster.datacenter):
+            check_mesh_gateways(reached.service_ref, False, self.cluster, self.now, findings)
         if reached.peer:  # A peer does not report the state of its proxies.
             return
         call, rules = self.call._replace(request=branch.request or self.call.request), Findings()

@@ -119,6 +119,7 @@ ADVICE = {
     "subset-only-passing": "Fix the cause of the warnings, or remove OnlyPassing from the subset.",
     "datacenter-unreachable": "Check the servers of that datacenter: lictor members -wan.",
     "no-mesh-gateway": "Start one: lictor connect envoy -gateway=mesh -register.",
+    "gateway-cannot-relay": 'Register and run the gateway with a token that has mesh = "write".',
     "peer-unreachable": "Check the state of the peering: lictor peering read -name=PEER",
     "peer-unknown": "Connect the clusters: lictor peering generate-token there, then lictor peering establish here.",
     "not-exported": "Export it: lictor services export -name=DST -consumer-peers=PEER",

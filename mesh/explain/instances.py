@@ -27,6 +27,7 @@ from model.membership import lacks_gossip
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta, ServiceRef
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
+from model.structs.proxy_status import OUTDATED_CHECK
 
 Rows = Sequence[CheckServiceNode]
 _MAX_NODES = 5
@@ -254,6 +255,8 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
         for check in causes:
             is_proxy_check = check.service_id == service.id and service.kind == CONNECT_PROXY and not is_alias(check)
             kind = "proxy-failing" if is_proxy_check and check.type != SLEEPING else "check-failing"
+            if check.check_id.startswith(OUTDATED_CHECK):
+                kind = "proxy-outdated"
             service_id = service.proxy.destination_service_id or service.id
             findings.fault(
                 kind, f"{words} gets no traffic: {describe_check(check)}", ID=service_id, NAMESPACE=service.namespace

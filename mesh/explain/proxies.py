@@ -27,13 +27,17 @@ def find_report(
         text = f"This token may not see the state of the proxy {proxy_id}: {reports.reason}"
         findings.hidden("not-visible", text)
         return None
-    if not isinstance(reports, Unknown):
-        own = [report for report in reports if (report.node, report.id) == (node, proxy_id)]
-        if own:  # A Pod's proxy may have been at several servers.
-            return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)))
+    if not isinstance(reports, Unknown) and (report := choose_report(proxy_id, node, reports)) is not None:
+        return report
     text = f"The agent of {node} does not report whether the proxy {proxy_id} is running and reaches its service"
     findings.hidden("proxy-unseen", text, **call.placeholders())
     return None
+
+
+def choose_report(proxy_id: str, node: str, reports: Sequence[ProxyReport]) -> ProxyReport | None:
+    """Return the report on a proxy that counts: a Pod's proxy may have been at several servers."""
+    own = [report for report in reports if (report.node, report.id) == (node, proxy_id)]
+    return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)), default=None)
 
 
 def check_proxy(registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings) -> None:

@@ -29,6 +29,8 @@ from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain
 
 _CLIENT_CERTIFICATE = "x-forwarded-client-cert"
+CANNOT_RELAY = "peers cannot call"
+"""With the name of a service, the beginning of a problem that keeps a gateway from relaying its requests."""
 
 
 def compose_relay(
@@ -39,11 +41,11 @@ def compose_relay(
     consumers, known = consuming_peers(exports, service), draft.require(PeerRoots(draft.datacenter)) or ()
     bundles = {item.peer: item for item in known if item.peer in consumers and item.trust_domain != trust_domain}
     if is_marked(draft.service.proxy.config) and code_of_proxy(draft.service.proxy):
-        draft.add_problem(f"peers cannot call {service}: this gateway has code that was written without mesh:write")
+        draft.add_problem(f"{CANNOT_RELAY} {service}: this gateway has code that was written without mesh:write")
         return
     leaf = draft.require(Identity(draft.service.service, is_gateway=True))
     if leaf is None:
-        draft.add_problem(f"peers cannot call {service}: to route its requests, a gateway's token needs mesh:write")
+        draft.add_problem(f"{CANNOT_RELAY} {service}: to route its requests, a gateway's token needs mesh:write")
     if leaf is None or not bundles:
         return
     draft.certificates[RELAY_CERTIFICATE] = KeyPair(RELAY_CERTIFICATE, leaf.certificate, leaf.private_key)

@@ -2,23 +2,38 @@
 
 import { follow } from "./api.js";
 import { checks } from "./checks.js";
-import { el, empty, instanceStatus, link, notice, pairs, ports, serviceLink, state, tags } from "./dom.js";
+import { el, empty, instanceStatus, link, notice, pairs, ports, redrawn, serviceLink, state, tags } from "./dom.js";
 import { maintenance } from "./maintenance.js";
 import { enc, qualified } from "./place.js";
+import { pollProxies, proxyRow } from "./proxies.js";
 import { emptyOrHidden } from "./rights.js";
 
 /** @param {HTMLElement} main @param {string} name @param {string[]} parts @param {AbortSignal} signal */
 export function instance(main, name, [node, id], signal) {
   const [note, say] = notice(),
     body = el("div"),
-    proxy = el("div");
+    proxy = el("div"),
+    status = el("ul", { class: "rows proxies", "aria-label": "State of its proxy", hidden: true });
   main.append(
     el("p", { class: "trail" }, link("services", "Services"), " / ", link(`services/${enc(name)}`, name), " /"),
     el("h1", {}, id),
     note,
+    status,
     body,
     proxy,
   );
+  // A gateway or a gRPC program is listed itself.
+  let statuses = [],
+    proxyId = id;
+  const drawStatus = () => {
+    const own = statuses.filter((row) => row.Node === node && row.ID === proxyId);
+    status.hidden = !own.length;
+    redrawn(status, () => status.replaceChildren(...own.map(proxyRow)));
+  };
+  pollProxies(`service=${enc(name)}`, signal, (rows) => {
+    statuses = rows;
+    drawStatus();
+  });
   follow(
     `/v1/health/service/${enc(name)}`,
     signal,
@@ -62,6 +77,8 @@ export function instance(main, name, [node, id], signal) {
     signal,
     (found) => {
       const one = (found || []).find((row) => row.Node.Node === node && row.Service.Proxy?.DestinationServiceID === id);
+      proxyId = one?.Service.ID ?? id;
+      drawStatus();
       if (!one)
         return proxy.replaceChildren(
           el("h2", {}, "Proxy"),

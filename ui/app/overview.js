@@ -8,6 +8,7 @@ import { count, el, empty, link, reason, redrawn, sign, state, when } from "./do
 import { SOON_DAYS, daysLeft, lasting } from "./expiry.js";
 import { enc, place } from "./place.js";
 import { findProblems, problemRow, silentProxies, withoutRepeats } from "./problems.js";
+import { outdatedProxies, pollProxies } from "./proxies.js";
 import { emptyOrHidden, partlyHidden } from "./rights.js";
 import { isShown } from "./services.js";
 import {
@@ -166,6 +167,7 @@ export function overview(main, parts, signal) {
     traffic = new Map(),
     series = new Map(),
     outages = new Map(),
+    outdated = null,
     excuse = "",
     leader = null,
     isBroken = false,
@@ -199,6 +201,7 @@ export function overview(main, parts, signal) {
                 el("p", { class: "reason" }, "All checks are passing.", partlyHidden(["service", "node"], "checks")),
               ),
             ),
+        outdated && problemRow(outdated),
         silent && problemRow(silent),
       ),
       more > 0
@@ -282,6 +285,10 @@ export function overview(main, parts, signal) {
       readSeries();
     },
   );
+  pollProxies("outdated", signal, (found) => {
+    outdated = outdatedProxies(found);
+    draw();
+  });
   const refreshers = [
     recentChanges(recent, signal),
     followOutages(signal, (found) => {

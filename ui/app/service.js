@@ -20,6 +20,7 @@ import {
 import { instance } from "./instance.js";
 import { listing } from "./listing.js";
 import { DEFAULT, enc, place } from "./place.js";
+import { serviceProxies } from "./proxies.js";
 import { glance } from "./stats.js";
 
 // Where `ui_config.dashboard_url_templates` leads for a service; the agent lets only web addresses be templates.
@@ -117,6 +118,7 @@ function instances(body, name, signal) {
     );
   body.append(
     glance(name, signal),
+    serviceProxies(name, signal),
     listing({
       path: `/v1/health/service/${enc(name)}`,
       signal,

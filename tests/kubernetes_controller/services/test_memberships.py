@@ -17,8 +17,8 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.memberships import (
     DRAIN,
+    JOIN_TIMEOUT,
     OVERLAP,
-    WARM_UP,
     Membership,
     MembershipTransition,
     SelectingService,
@@ -87,27 +87,37 @@ def test_a_pods_own_address_leads_to_one_service_with_the_headless_ports(target:
     assert [item.name for item in members if item.is_main] == ["db"]
 
 
-def test_a_running_pod_joins_a_service_before_it_gets_calls_and_leaves_after_them() -> None:
+@pytest.mark.parametrize("prepared_at", [OVERLAP * 4, JOIN_TIMEOUT * 2])
+def test_a_running_pod_joins_a_service_before_it_gets_calls_and_leaves_after_them(prepared_at: float) -> None:
     handover, old, new = (
         MembershipTransition(),
         Membership("old", is_ready=True, is_main=True),
         Membership("new", is_ready=True),
     )
-    assert handover.advance([old], 0) is None and handover.current == [old]
-    steps, now = [], 10.0
-    while True:
-        wait = handover.advance([new], now)
-        steps.append((now - 10, {item.name: item.is_ready for item in handover.current}))
+    assert handover.advance([old], -10) is None and handover.current == [old]
+    steps: list[tuple[float, dict[str, bool]]] = []
+    for now in range(int(JOIN_TIMEOUT * 2)):
+        wait = handover.advance([new], now, [new.key] if now >= prepared_at else [])
+        readiness = {item.name: item.is_ready for item in handover.current}
+        steps += [] if steps and steps[-1][1] == readiness else [(now, readiness)]
         assert not any(item.is_main for item in handover.current)
-        if wait is None:
-            break
-        now += wait
+    assert wait is None
+    joined_at = min(prepared_at, JOIN_TIMEOUT)
     assert steps == [
         (0, {"new": False, "old": True}),
-        (WARM_UP, {"new": True, "old": True}),
-        (OVERLAP, {"new": True, "old": False}),
-        (OVERLAP + DRAIN, {"new": True}),
+        (joined_at, {"new": True, "old": True}),
+        (joined_at - 1 + OVERLAP, {"new": True, "old": False}),
+        (joined_at - 1 + OVERLAP + DRAIN, {"new": True}),
     ]
+
+
+def test_a_pod_leaves_a_service_in_the_end_even_if_others_keep_joining() -> None:
+    handover, old, kept = MembershipTransition(), Membership("old", is_ready=True), Membership("kept", is_ready=True)
+    handover.advance([kept, old], -10)
+    now = 0.0
+    while (wait := handover.advance([kept], now, being_joined=[old.key])) and old in handover.current:
+        now += wait
+    assert JOIN_TIMEOUT < now <= JOIN_TIMEOUT + 2 * OVERLAP
 
 
 def test_addresses_stay_until_the_other_namespace_has_them_and_a_refused_pod_leaves_at_once() -> None:

@@ -99,7 +99,7 @@ async def test_mirrored_namespaces_share_nothing_and_are_removed_when_empty(tmp_
 async def test_a_label_moves_a_namespace_with_the_tokens_of_its_running_pods(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("WARM_UP", "OVERLAP", "DRAIN"):
+    for name in ("JOIN_TIMEOUT", "OVERLAP", "DRAIN"):
         monkeypatch.setattr(memberships, name, 0.0)
     async with servers(tmp_path) as (agent, client):
         # Logins as an earlier release left them. The second one claims to be the first one's Pod.

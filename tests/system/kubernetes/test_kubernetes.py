@@ -740,9 +740,7 @@ def test_no_call_fails_while_a_selector_changes_and_a_namespace_is_moved(
             time.sleep(OVERLAP + 2)
         return [failure for load in loads for failure in load.failures]
 
-    if failures := call_while_selecting("next"):  # A starved Envoy may need more than `WARM_UP`.
-        report_retry(["calls during a change of a selector"], "\n".join(failures[:20]))
-        assert not call_while_selecting("api")
+    assert not call_while_selecting("next")
     with calling() as loads:
         for step in ("prepare", "switch", "finish"):
             kubernetes.kubectl("label", "--overwrite", "namespace", "prod", f"lictor.io/move={step}")

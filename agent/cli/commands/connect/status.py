@@ -12,13 +12,11 @@ from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import print_json, print_table
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
+from http_client.api.proxy_statuses import PATH, Row, explain_status
 from model.go.durations import SECOND, format_duration
 
-PATH = "/v1/connect/proxies"
 POLL_INTERVAL = 0.3
 _ABSENT = ("disconnected", "unknown")
-
-Row = dict[str, Any]
 
 
 def run(flags: Flags) -> int:
@@ -82,20 +80,10 @@ def _print_rows(rows: list[Row]) -> None:
     for row in rows:
         service = f"{row['Namespace']}/{row['Service']}" if row.get("Namespace") else row["Service"]
         seconds = max(0, round(now - datetime.fromisoformat(row["Since"]).timestamp()))
-        lines.append([service, row["Node"], row["ID"], row["State"], format_duration(seconds * SECOND), _explain(row)])
+        duration = format_duration(seconds * SECOND)
+        lines.append([service, row["Node"], row["ID"], row["State"], duration, explain_status(row)])
     print_table([["Service", "Node", "Proxy", "State", "For", "Why"], *lines])
     print()
-
-
-def _explain(row: Row) -> str:
-    effects = []
-    if row["AdmitsDenied"]:
-        effects.append("admits a denied call")
-    if ports := row["ClosedPorts"]:
-        effects.append(f"closed {'ports' if len(ports) > 1 else 'port'} {', '.join(map(str, ports))}")
-    if row["IsDiverted"]:
-        effects.append("callers are led away")
-    return "; ".join(filter(None, (*effects, row["Reason"])))
 
 
 def _summarize(listing: dict[str, Any]) -> str:
