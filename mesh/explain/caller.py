@@ -149,7 +149,8 @@ class _ProxyCheck:
         if not self._findings.has_fault:
             report = find_report(self._service.id, node, self._reports, self._call, self._findings)
         if report is not None:
-            check_proxy(self._service, report.state, self._call.destination.name, now, self._findings)
+            is_gateway = self._service.kind != CONNECT_PROXY
+            check_proxy(self._service, report.state, self._call.destination.name, now, self._findings, is_gateway)
         nodes = (node,) if report is not None else ()
         redelivers = report is not None and report.state.redelivers
         if self._service.kind != CONNECT_PROXY:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
-from mesh.explain.findings import Findings
+from mesh.explain.findings import Findings, Level
 from mesh.extensions.plugins import MODULE_PROBLEM
 from mesh.naming import OUTBOUND_LISTENER, PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
@@ -40,10 +40,15 @@ def choose_report(proxy_id: str, node: str, reports: Sequence[ProxyReport]) -> P
     return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)), default=None)
 
 
-def check_proxy(registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings) -> None:
-    """Report the problems of a proxy. `service` is the one whose calls are explained."""
+def check_proxy(
+    registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings, is_inbound: bool = True
+) -> None:
+    """Report the problems of a proxy. `service` is the one whose calls are explained.
+
+    `is_inbound` says whether they pass the proxy's rules and inbound ports, which those of its own service do not.
+    """
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
-    check_sync(f"The proxy {proxy_id}", state, findings)
+    check_sync(f"The proxy {proxy_id}", state, findings, Level.FAULT if is_inbound else Level.WARNING)
     if not state.running:
         text = f"The proxy {proxy_id} is not connected to the agent{describe_reason(state)}"
         findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=registration.namespace)
@@ -79,13 +84,13 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
             findings.warn("proxy-problem", text)
 
 
-def check_sync(subject: str, state: ProxyState, findings: Findings) -> None:
+def check_sync(subject: str, state: ProxyState, findings: Findings, level: Level = Level.FAULT) -> None:
     """Report that a proxy or a gRPC program does not enforce today's rules."""
     if state.closed_ports:
         ports = ", ".join(map(str, state.closed_ports))
-        findings.fault("proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
+        findings.add(level, "proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
     if state.admits_denied:
-        findings.fault("proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
+        findings.add(level, "proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
     if state.running and state.sync_state == SyncState.BEHIND:
         findings.warn("proxy-outdated", f"{subject} is behind{describe_reason(state)}")
 

@@ -54,9 +54,7 @@ class Cluster:
         queues = self.keeper._queue, self.sync._queue, self.sync.pods.queue
         await until_async(lambda: self.sync.synced.is_set() and all(queue.idle.is_set() for queue in queues))
 
-    async def warn(
-        self, kind: str, version: str, about: Metadata, reason: str, text: str, is_lasting: bool = False
-    ) -> None:
+    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
         if (event := ("/".join(about.key), text)) not in self.events:  # As `EventRecorder` does.
             self.events.append(event)
 

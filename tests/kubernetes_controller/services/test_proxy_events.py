@@ -30,7 +30,7 @@ class World:
 
     def add_pod(self, path: str, phase: str = "Running", node: str = "n", **metadata: str) -> None:
         namespace, name = path.split("/")
-        about = {"namespace": namespace, "name": name, "uid": path, **metadata}
+        about = {"namespace": namespace, "name": name, "uid": path, "resourceVersion": phase, **metadata}
         pod = msgspec.convert({"metadata": about, "spec": {"nodeName": node}, "status": {"phase": phase}}, Pod)
         self.context.informers.pods._store(pod.metadata.key, pod)
 

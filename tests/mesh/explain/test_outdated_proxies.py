@@ -92,6 +92,7 @@ def test_a_token_that_may_not_see_the_gateway_still_gets_a_result() -> None:
 def test_the_check_of_an_outdated_proxy_points_to_its_status(proxy: str, works: str) -> None:
     world = World()
     world.check(proxy, OUTDATED_CHECK + proxy)
+    world.state(proxy, admits_denied=True)
     explanation = world.explain()
     assert (explanation.works, problems(explanation)) == (works, {"proxy-outdated"})
     assert "lictor connect status" in said(explanation, "proxy-outdated").advice

@@ -25,7 +25,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kubernetes_controller.services.memberships import OVERLAP
+from kubernetes_controller.services.memberships import JOIN_TIMEOUT, OVERLAP
 from kubernetes_controller.webhook import generate_authority
 from tests.support.kubernetes.app import APP, ask
 from tests.support.kubernetes.containers import DYING
@@ -751,3 +751,41 @@ def test_no_call_fails_while_a_selector_changes_and_a_namespace_is_moved(
     assert "api" in lictor("catalog", "services", "-namespace=prod").split()
     print("LOADS", [load.answered for load in loads])
     assert [load.failures for load in loads] == [[]] * len(loads)
+
+
+@pytest.mark.usefixtures("upgraded")
+def test_a_pod_that_is_cut_off_from_the_servers_joins_no_service_and_gets_an_event(kubernetes: ControlPlane) -> None:
+    allowed = {"destination": {"name": "blue"}, "sources": [{"name": "front", "action": "allow"}]}
+    kubernetes.apply(entry("ServiceIntentions", "blue", allowed))
+    kubernetes.apply(workload("blue", "blue"))
+    kubernetes.apply(workload("green", "green"))
+    kubernetes.apply(workload("front", "front", connect_service_upstreams="blue:5000"))
+    for name in ("blue", "green", "front"):
+        rolled_out(kubernetes, "deployment", f"{name}-1")
+
+    @contextlib.contextmanager
+    def cut_off(pod: str) -> Iterator[None]:
+        with kubernetes.inside(pod):
+            subprocess.run(["ip", "route", "add", "blackhole", VM], check=True)
+        yield
+        with kubernetes.inside(pod):
+            subprocess.run(["ip", "route", "del", "blackhole", VM], check=True)
+
+    def list_events() -> list[dict[str, Any]]:
+        return list(kubernetes.get("events", "--field-selector=reason=ProxyOutdated")["items"])
+
+    green = pod_of(kubernetes, "green")
+    with Load(kubernetes, "front") as load:
+        with cut_off(green):
+            kubernetes.kubectl("patch", "service", "blue", "-p", json.dumps({"spec": {"selector": {"app": "green"}}}))
+            time.sleep(2 * OVERLAP)
+            assert load.last == "blue"
+        kubernetes.until(lambda: load.last == "green", "the acknowledgement ends the wait", JOIN_TIMEOUT - 4 * OVERLAP)
+        load.goes_on()
+    assert not load.failures and not list_events()
+    with cut_off(green):
+        kubernetes.apply(entry("ServiceIntentions", "blue", allowed | {"sources": [*allowed["sources"], LEGACY]}))
+        event, *_ = kubernetes.until(list_events, "the Pod gets an event")
+    print("EVENT", event["message"])
+    assert event["involvedObject"]["name"] == green
+    assert event["message"].startswith(("its proxy is behind: ", "its proxy is disconnected: "))
