@@ -68,6 +68,11 @@ class Membership(NamedTuple):
         """The service."""
         return self.namespace, self.name
 
+    @property
+    def only_calls(self) -> bool:
+        """Whether the Pod has the service's name without getting its calls, as from an account with that name."""
+        return not (self.kubernetes_service or self.is_ready)
+
 
 def choose_memberships(
     pod: Pod,
@@ -221,22 +226,29 @@ class MembershipTransition:
             waits.append(since + seconds - now)
             return True
 
+        def leave(old: Membership) -> Membership | None:
+            """Return what remains of a membership that has ended; None once it is drained."""
+            key, is_new = old.key, ("left", *old.key) not in previous
+            may_stay = old.is_ready and is_recent("stayed", key, JOIN_TIMEOUT + OVERLAP, is_new)
+            if may_stay and (self.joining or key in being_joined):
+                previous["left", *key] = now  # The overlap begins anew.
+            if not is_recent("left", key, OVERLAP + DRAIN, old.is_ready):
+                return None
+            return old._replace(is_ready=old.is_ready and is_recent("left", key, OVERLAP))
+
         self.current, self.joining = [], ()
         for item in wanted:
             key = item.key
             old = before.pop(key, None)
-            if key not in prepared and is_recent("joined", key, JOIN_TIMEOUT, old is None and is_serving):
+            has_joined = is_serving if old is None else old.only_calls and bool(item.kubernetes_service)
+            if key not in prepared and is_recent("joined", key, JOIN_TIMEOUT, has_joined):
                 self.joining += (key,)
                 item = item._replace(is_ready=False)
+            elif old is not None and old.kubernetes_service and item.only_calls:
+                item = leave(old) or item
             if old is not None and old.has_addresses > item.has_addresses and is_recent("moved", key, OVERLAP):
                 item = item._replace(has_addresses=True)
             self.current.append(item)
-        for key, old in before.items() if wanted else ():
-            is_new = ("left", *key) not in previous
-            may_stay = old.is_ready and is_recent("stayed", key, JOIN_TIMEOUT + OVERLAP, is_new)
-            if may_stay and (self.joining or key in being_joined):
-                previous["left", *key] = now  # The overlap begins anew.
-            if is_recent("left", key, OVERLAP + DRAIN, old.is_ready):
-                is_ready = old.is_ready and is_recent("left", key, OVERLAP)
-                self.current.append(old._replace(is_ready=is_ready, is_main=False, is_direct=False))
+        for rest in filter(None, map(leave, before.values())) if wanted else ():
+            self.current.append(rest._replace(is_main=False, is_direct=False))
         return min(waits, default=None)

@@ -52,6 +52,25 @@ def test_calls_move_to_each_pod_when_its_proxy_has_acknowledged() -> None:
     run_in_virtual_time(run())
 
 
+def test_pods_with_the_account_of_the_service_and_no_other_service_take_turns_too() -> None:
+    async def run() -> None:
+        servers = ProxyServers()
+        cluster, servers.stuck = Cluster(servers), {"green"}
+        for color in ("blue", "green"):
+            cluster.add_pod(f"shop/{color}", "web", color=color)
+        cluster.add_service("shop/web", color="blue")
+        async with cluster.controller():
+            await cluster.settle()
+            cluster.add_service("shop/web", color="green")
+            await asyncio.sleep(20)
+            assert servers.list_ready("web") == {"blue"}
+            servers.stuck.clear()
+            await asyncio.sleep(OVERLAP + 1)
+            assert servers.list_ready("web") == {"green"} and not servers.empty
+
+    run_in_virtual_time(run())
+
+
 def test_an_index_from_before_the_registration_confirms_nothing() -> None:
     async def run() -> None:
         servers = ProxyServers()

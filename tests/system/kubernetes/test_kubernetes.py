@@ -772,7 +772,7 @@ def test_a_pod_that_is_cut_off_from_the_servers_joins_no_service_and_gets_an_eve
             subprocess.run(["ip", "route", "del", "blackhole", VM], check=True)
 
     def list_events() -> list[dict[str, Any]]:
-        return list(kubernetes.get("events", "--field-selector=reason=ProxyOutdated")["items"])
+        return list(kubernetes.get("events", "--field-selector=reason=ProxyOutdated"))
 
     green = pod_of(kubernetes, "green")
     with Load(kubernetes, "front") as load:

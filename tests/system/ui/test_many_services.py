@@ -90,7 +90,8 @@ def test_problems_are_ranked_by_harm_and_silent_proxies_are_one(
         "checkout",
         "catalog",
     )
-    headlines = [*(re.compile(f"^{start}") for start in starts), "186 proxies do not report"]
+    headlines = [*(re.compile(f"^{start}") for start in starts), re.compile("proxies are not current")]
+    headlines.append(re.compile("^186 proxies do not report$"))
     expect(page.locator(".headline")).to_have_text(headlines)
     expect(page.locator(".wall .passing").filter(has_text="idle0")).to_contain_text("1 proxy silent")
 

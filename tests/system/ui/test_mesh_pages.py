@@ -134,7 +134,7 @@ def test_routing_shows_the_shares(opened, mesh: Agent) -> None:  # type: ignore[
 def test_an_instance_shows_its_sidecar(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(mesh, "dc1/services/shop")
     page.get_by_role("link", name="shop", exact=True).click()
-    page.get_by_text("shop-sidecar-proxy", exact=True).wait_for()
+    page.get_by_role("definition").get_by_text("shop-sidecar-proxy", exact=True).wait_for()
     page.get_by_text("at 127.0.0.1:9000").wait_for()
 
 
