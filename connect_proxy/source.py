@@ -23,7 +23,8 @@ log = logging.getLogger("lictor.connect.proxy")
 PATH = "/v1/agent/connect/proxy-state"
 TRAFFIC_PATH = "/v1/agent/connect/proxy-traffic"
 REPORT_TIMEOUT = 10.0
-WAIT_SECONDS = 60
+WAIT_SECONDS = 15
+"""How long a request waits for a change. An agent that is silent for twice as long counts as gone."""
 MAX_INVALID_RESPONSES = 10
 """Consecutive invalid responses after which a proxy exits, rather than keep running with outdated intentions."""
 MAX_REFUSALS = 5

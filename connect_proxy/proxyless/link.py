@@ -50,7 +50,9 @@ class ProgramLink:
     def __init__(self, access: AgentAccess, subject: Subject, directory: ProgramDirectory) -> None:
         self._access, self._subject, self._directory = access, subject, directory
         self._failures = self._streams = 0
-        self._is_connected = asyncio.Event()
+        self._is_connected = False
+        self._is_reachable = asyncio.Event()
+        """Also set while the agent refuses the token: it may still have to close the program's servers."""
         self.is_ready = asyncio.Event()
         self._problems: Sequence[str] = ()
         self._is_discovery_failing = False
@@ -78,15 +80,18 @@ class ProgramLink:
                 code = error.code if isinstance(error, CallError) else Code.INTERNAL
                 if code != Code.UNAVAILABLE and not self.is_ready.is_set():
                     raise
-                is_refused = code in _REFUSALS
+                if is_refused := code in _REFUSALS:
+                    self._is_reachable.set()
                 effect = "the program keeps its last rules and certificate" if self.is_ready.is_set() else "waiting"
                 needs_restart = code == Code.UNAUTHENTICATED and self._access.renew is None
                 advice = "; restart this command with a valid token" if needs_restart else ""
                 self._show_outage(f"no updates from the agent, {effect}: {error}{advice}")
-            if self._is_connected.is_set():
+            if self._is_connected:
                 backoff.reset()
                 login_delays.reset()
-            self._is_connected.clear()
+            self._is_connected = False
+            if not is_refused:
+                self._is_reachable.clear()
             self._failures += 1
             if is_refused and self._access.renew is not None:
                 await asyncio.sleep(login_delays.next_delay())
@@ -110,12 +115,13 @@ class ProgramLink:
             while True:
                 credentials = msgspec.json.decode(await call.receive(), type=ProgramCredentials)
                 notice.cancel()
-                if self._problems and not self._is_connected.is_set():
+                if self._problems and not self._is_connected:
                     say("connected to the agent")
                 self._directory.write(self._subject, credentials)
                 self._show(credentials.problems)
                 self.is_ready.set()
-                self._is_connected.set()
+                self._is_connected = True
+                self._is_reachable.set()
         finally:
             notice.cancel()
             call.close()
@@ -145,7 +151,7 @@ class ProgramLink:
         return RelayedCall(call, ResumingCall(self._start_discovery, self._show_discovery), self._on_stream_close)
 
     async def _start_discovery(self) -> ClientCall:
-        await self._is_connected.wait()
+        await self._is_reachable.wait()
         return await self._start_call(DISCOVERY_METHOD)
 
     def _show_discovery(self, failure: str) -> None:

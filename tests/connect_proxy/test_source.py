@@ -46,7 +46,7 @@ async def test_snapshots_arrive_in_order_and_failed_requests_are_retried(tmp_pat
         async with asyncio.timeout(60):
             assert [(await anext(source)).service for _ in documents] == ["first", "second"]
     assert asked[0].startswith(
-        b"GET /v1/agent/connect/proxy-state/web%2Fproxy?wait=60s&checks-namespaces=true&closed-ports=none HTTP/1.1\r\n"
+        b"GET /v1/agent/connect/proxy-state/web%2Fproxy?wait=15s&checks-namespaces=true&closed-ports=none HTTP/1.1\r\n"
     )
     assert b"X-Consul-Token: secret\r\n" in asked[0]
     assert b"?hash=1&" in asked[1] and len(asked) == len(answers)
