@@ -481,6 +481,9 @@ def test_a_gateway_routes_only_while_it_has_permission_for_the_mesh(exporter, im
         far.put(f"acl/policy/{policy['ID']}", policy | {"Rules": rules + 'mesh = "read"'})
         until(lambda: call_service("api") == 0, 40)
         assert call_service("late") == 200
+        explained = far.get("internal/ui/explain?source=web&source-peer=dc1&destination=api")
+        (finding,) = (item for item in explained["Findings"] if item["Kind"] == "gateway-cannot-relay")
+        assert finding["Level"] == "partial" and "gateway demoted" in finding["Text"]
         far.put(f"acl/policy/{policy['ID']}", policy | {"Rules": rules + 'mesh = "write"'})
         until(lambda: call_service("api") == 200, 40)
     finally:

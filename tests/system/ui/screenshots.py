@@ -54,6 +54,8 @@ def main() -> None:
             shown, statistics = (store, store_statistics) if name == "map" else (agent, Statistics(FLOWS))
             page.unroute_all(behavior="ignoreErrors")
             statistics.serve(page)
+            if given.docs:  # The shop's proxies are only registered.
+                page.route("**/v1/connect/proxies?*", lambda route: route.fulfill(json={"Proxies": []}))
             page.goto(f"http://127.0.0.1:{shown.ports['http']}/ui/dc1/{pages[name]}")
             expect(page.locator("#live")).to_have_text("live", timeout=60_000)
             page.wait_for_timeout(1000)  # the slowest read of a page
