@@ -142,7 +142,7 @@ class Action(Enum):
     """The same is tried, and a critical check leads callers to other instances."""
 
 
-class Condition(NamedTuple):
+class ProxyCondition(NamedTuple):
     """What the agent knows about a proxy."""
 
     standing: Standing
@@ -151,7 +151,7 @@ class Condition(NamedTuple):
     """For how long its rules have allowed a call that is denied. None if they do not, or today's are unknown."""
 
 
-def choose_action(condition: Condition) -> Action:
+def choose_action(condition: ProxyCondition) -> Action:
     """Return what to do. Only a denial closes anything, and without servers there can be no new one."""
     standing, delivery, excess_seconds = condition
     if not may_miss_denials(standing, delivery):

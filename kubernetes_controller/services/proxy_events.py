@@ -42,8 +42,7 @@ class ProxyEvents:
         for pod, row in outdated:
             is_lasting = now >= self._outdated_since[pod.metadata.uid] + WARNING_DELAY
             if row["AdmitsDenied"] or row["ClosedPorts"] or (is_lasting and row["State"] != SyncState.UNKNOWN):
-                text = f"its {'proxy' if row['Kind'] else 'gRPC program'} is {row['State']}: {explain_status(row)}"
-                await self._context.events.warn("Pod", "v1", pod.metadata, REASON, text, is_lasting=True)
+                await self._context.events.warn("Pod", "v1", pod.metadata, REASON, _describe(row), is_lasting=True)
 
     def _find_pods(self, rows: Sequence[Row]) -> Iterator[tuple[Pod, Row]]:
         """Yield the rows that belong to Pods of this cluster, each with its Pod."""
@@ -59,6 +58,13 @@ class ProxyEvents:
                     is_own = stored(row.get("Namespace", "")) in self._keeper.map.targets(namespace)
                 if is_own:
                     yield pod, row
+
+
+def _describe(row: Row) -> str:
+    """Return the text of an event. The reason for a rejection may quote configuration, which needs more rights."""
+    if row["State"] == SyncState.REJECTING:
+        row = {**row, "Reason": "`lictor connect status` says why"}
+    return f"its {'proxy' if row['Kind'] else 'gRPC program'} is {row['State']}: {explain_status(row)}"
 
 
 def _find_pod_name(row: Row) -> str:

@@ -118,6 +118,7 @@ class ProxyMonitor:
             self._insert(record)
         self.set_subject(record, subject)
         record.key, record.plane = key, plane
+        self._note_return(record)
         record.attach(link)
         self.watch(record)
         return record
@@ -134,7 +135,13 @@ class ProxyMonitor:
             asyncio.get_running_loop().time(),
         )
         record.held = {name: layout for name, layout in record.held.items() if layout.port not in closed_ports}
+        self._note_return(record)
         self.watch(record)
+
+    def _note_return(self, record: ProxyRecord) -> None:
+        if record.is_obsolete:
+            record.is_obsolete = False
+            self.changes.advance()
 
     def set_subject(self, record: ProxyRecord, subject: Subject) -> None:
         """Note the current registration of a proxy."""
@@ -173,7 +180,8 @@ class ProxyMonitor:
 
     def find_status(self, address: ProxyAddress) -> ProxyStatus | None:
         """Return the status of a registration; None if no proxy has connected for it."""
-        record = max(self._by_address.get(address, ()), key=ProxyRecord.rank, default=None)
+        records = (record for record in self._by_address.get(address, ()) if not record.is_obsolete)
+        record = max(records, key=ProxyRecord.rank, default=None)
         if record is None or not record.status.state:
             return None
         for service in record.subject.further or ():
@@ -190,12 +198,13 @@ class ProxyMonitor:
         return self.find_status(address)
 
     def forget(self, addresses: Collection[ProxyAddress]) -> None:
-        """Forget some proxies of other nodes that are not connected here."""
-        now = asyncio.get_running_loop().time()
+        """Forget some proxies of other nodes that are not connected here, once they no longer try."""
         for address in addresses:
             for record in list(self._by_address.get(address, ())):
-                if not record.links and not record.is_refused(now) and address == _list_addresses(record)[0]:
-                    self._remove(record)
+                if not record.links and address == _list_addresses(record)[0]:
+                    record.is_obsolete = True
+                    self.changes.advance()
+                    self.watch(record)
 
     # Looking
 
@@ -274,6 +283,8 @@ class ProxyMonitor:
         """Return whether a proxy has a successor, or is gone with its registration. The leader knows about Pods."""
         if record.links or record.is_refused(now):
             return False
+        if record.is_obsolete:
+            return True
         if any(other.links and other.key is not None for other in self._by_address[_list_addresses(record)[0]]):
             return True
         is_registered = record.subject.node or service_key(record.subject.service) in self._local.registered
@@ -327,6 +338,7 @@ class ProxyMonitor:
                 name=OUTDATED_CHECK_NAME,
                 status=CRITICAL,
                 output=OUTDATED_CHECK_OUTPUT,
+                service_id=key.id,
                 namespace=key.namespace,
             )
             self._local.put_check(with_owner(check, service), None, self._local.service_token(key))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from agent.proxies.monitoring.links import Observation, ProxyLink
 from agent.proxies.monitoring.references import Reference
 from agent.proxies.monitoring.subjects import DataPlane, Subject
-from agent.proxies.states import Action, Condition, Delivery, Standing, choose_action, find_state
+from agent.proxies.states import Action, Delivery, ProxyCondition, Standing, choose_action, find_state
 from mesh.envoy.retention.excess import ListenerRules, is_opaque, list_excessive
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.draft import Results
@@ -32,7 +32,7 @@ class ProxyRecord:
     __slots__ = (
         *("awaited_index", "client", "closed", "excess_since", "held", "key", "label", "last_results", "links"),
         *("plane", "reference", "refusal", "seen_at", "status", "subject", "unsure_since", "under_way_since"),
-        "catalog_entry",
+        *("catalog_entry", "is_obsolete"),
     )
 
     def __init__(self, client: str, label: str, subject: Subject, plane: DataPlane, now: float) -> None:
@@ -50,6 +50,8 @@ class ProxyRecord:
         """How its last link has ended, if its token was refused."""
         self.seen_at = now
         """When it last had a link."""
+        self.is_obsolete = False
+        """Whether it has been served elsewhere, or deregistered, since then. It is not reported until it returns."""
         self.closed = _NOTHING
         """The listeners that are kept from it, with their ports."""
         self.unsure_since: float | None = None
@@ -64,8 +66,13 @@ class ProxyRecord:
         self.status = ProxyStatus()
 
     def attach(self, link: ProxyLink) -> None:
-        """Add a link."""
+        """Add a link. Listeners that another server has updated meanwhile are not closed for their earlier rules."""
         self.links.append(link)
+        if self.closed and (rules := link.list_rules()):
+            updated = {name for name in self.closed if name in rules and rules[name] != self.held.get(name)}
+            if updated:
+                self.closed = {name: port for name, port in self.closed.items() if name not in updated}
+                self.excess_since = None
         if self.closed:
             link.close_listeners(self.closed)
 
@@ -116,7 +123,7 @@ class ProxyRecord:
     def act(self, observation: Observation, excessive: list[str], now: float) -> Action:
         """Close or open listeners as the table says."""
         seconds = None if self.excess_since is None else now - self.excess_since
-        action = choose_action(Condition(observation.standing, observation.delivery, seconds))
+        action = choose_action(ProxyCondition(observation.standing, observation.delivery, seconds))
         closed = self.closed
         if action is Action.SERVE and observation.delivery is not Delivery.UNDER_WAY:
             closed = _NOTHING

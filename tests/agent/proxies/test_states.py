@@ -9,9 +9,9 @@ from agent.proxies.states import (
     GRACE_PERIOD,
     Access,
     Action,
-    Condition,
     Delivery,
     Feed,
+    ProxyCondition,
     Registered,
     Standing,
     choose_action,
@@ -51,12 +51,12 @@ def test_only_a_proxy_that_gets_and_acknowledges_everything_is_current(standing,
 @pytest.mark.parametrize("seconds", [None, 0.0, GRACE_PERIOD - 0.1])
 def test_nothing_closes_without_a_lasting_denial(standing, delivery, seconds):
     expected = Action.SERVE if (standing, delivery) in FOLLOWED else Action.KEEP
-    assert choose_action(Condition(standing, delivery, seconds)) is expected
+    assert choose_action(ProxyCondition(standing, delivery, seconds)) is expected
 
 
 @pytest.mark.parametrize(("standing", "delivery"), LINKS)
 def test_a_lasting_denial_closes_a_proxy_that_is_not_being_updated(standing, delivery):
-    first, later = (choose_action(Condition(standing, delivery, item)) for item in (GRACE_PERIOD, 3600.0))
+    first, later = (choose_action(ProxyCondition(standing, delivery, item)) for item in (GRACE_PERIOD, 3600.0))
     if (standing, delivery) in FOLLOWED:
         assert first is later is Action.SERVE
     else:

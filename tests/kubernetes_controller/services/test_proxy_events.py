@@ -68,7 +68,7 @@ def test_each_kind_of_proxy_is_reported_on_its_own_pod() -> None:
         world.add_pod(path)
     world.run(WARNING_DELAY + 1)
     assert world.events == {
-        "shop/web-0": "its proxy is rejecting: Envoy rejects a Listener",
+        "shop/web-0": "its proxy is rejecting: `lictor connect status` says why",
         "shop/api-0": "its gRPC program is disconnected: it is connected to no server",
         "lictor/edge-0": "its proxy is disconnected: it is connected to no server",
     }

@@ -191,20 +191,24 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
 
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
     relays = {"tcp": Relay(datacenter.client.ports["grpc"]), "pod": Relay(datacenter.server.ports["grpc"])}
-    datacenter.start("tcp", "pod", grpc_ports={name: relay.port for name, relay in relays.items()})
+    datacenter.start("tcp", "pod", "http", grpc_ports={name: relay.port for name, relay in relays.items()})
     for relay in relays.values():
         relay.close()
     datacenter.client.stop()  # It must remember what its proxy has.
     datacenter.client.start()
-    datacenter.until(lambda: set(datacenter.list_fields("State").values()) == {("disconnected",)})
+    states = {"tcp": ("disconnected",), "pod": ("disconnected",), "http": ("current",)}
+    datacenter.until(lambda: datacenter.list_fields("State") == states)
     assert datacenter.status("-wait", "-timeout=1s").returncode == 1
     assert datacenter.status("-wait", "-skip-disconnected").returncode == 0
-    datacenter.until(lambda: datacenter.list_healthy() == {"tcp", "pod"})
+    datacenter.until(lambda: datacenter.list_healthy() == states.keys())
 
     for name in relays:
         datacenter.allow(name)
-    datacenter.until(lambda: not datacenter.list_healthy())
-    assert set(datacenter.list_fields("AdmitsDenied", "IsDiverted").values()) == {(True, True)}
+    datacenter.until(lambda: datacenter.list_healthy() == {"http"})
+    marks = {"tcp": (True, True), "pod": (True, True), "http": (False, False)}
+    assert datacenter.list_fields("AdmitsDenied", "IsDiverted") == marks
+    check = datacenter.client.json("GET", f"/v1/agent/checks?token={ROOT}")["_proxy_outdated:tcp-sidecar-proxy"]
+    assert check["ServiceID"] == "tcp-sidecar-proxy"  # That of a node would take its other services out, too.
     assert datacenter.status("-wait", "-skip-disconnected", "-timeout=1s").returncode == 1
     metrics = "agent/metrics"
     gauges = lambda: {item["Name"]: item["Value"] for item in datacenter.get(metrics)["Gauges"]}  # noqa: E731
@@ -212,7 +216,7 @@ def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
 
     for name in relays:
         datacenter.allow(name, "till")
-    datacenter.until(lambda: datacenter.list_healthy() == {"tcp", "pod"})
+    datacenter.until(lambda: datacenter.list_healthy() == states.keys())
 
 
 def test_deregistered_proxies_do_not_bypass_later_rules(datacenter):
