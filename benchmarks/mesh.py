@@ -140,13 +140,21 @@ async def _roll_out(mesh: LargeMesh, seconds: float) -> list[Figure]:
     ]
 
 
-async def _kill_server(mesh: LargeMesh, server: int) -> list[Figure]:
+async def _kill_server(mesh: LargeMesh, server: int, seconds: float) -> list[Figure]:
     name, costs = "the leader" if server == mesh.cluster.leader() else "a follower", list[Cost]()
     port = mesh.cluster.grpc[server]
     mesh.cluster.kill(server)
     async with mesh.measuring(costs, quiet=1):
         await until_all(mesh.envoys, lambda envoy: envoy.port not in (0, port) and envoy.is_ready)
-    return _describe(f"{name} is killed", costs, time_goal="20")
+    figures = _describe(f"{name} is killed", costs, time_goal="20")
+    await asyncio.sleep(seconds)
+    listing = await mesh.request("GET", "connect/proxies?outdated")
+    closed = sum(bool(row["ClosedPorts"] or row["IsDiverted"]) for row in listing["Proxies"])
+    return [
+        *figures,
+        Figure("after that: proxies that are not current", len(listing["Proxies"]), "", listing["Total"], "in all"),
+        Figure("after that: proxies that are closed or diverted", closed, "", goal="none"),
+    ]
 
 
 async def measure(
@@ -191,7 +199,7 @@ async def measure(
             yield [Figure("memory beyond that of the empty servers", memory / 1e6, "MB", goal="1,000")]
             if "failover" in phases:
                 await announce("failover")
-                yield await _kill_server(mesh, envoys.find_server() if envoys.pids else mesh.cluster.leader())
+                yield await _kill_server(mesh, envoys.find_server() if envoys.pids else mesh.cluster.leader(), seconds)
             if envoys.pids:
                 yield [
                     Figure("a real Envoy: memory", resident_bytes(envoys.pids[-1]) / 1e6, "MB"),

@@ -19,6 +19,8 @@ from model.structs.proxy_status import SyncState
 
 GRACE_PERIOD = 10.0
 """Seconds for which a proxy may admit a denied call before anything is closed: it may log in again, or catch up."""
+UNREADABLE_TIMEOUT = 300.0
+"""Seconds after which all callers count as denied, if the agent's token is valid but may not read today's rules."""
 STALL_TIMEOUT = 30.0
 """Seconds after which a proxy that is waiting without an error no longer counts as merely slow."""
 

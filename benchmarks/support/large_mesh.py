@@ -78,10 +78,14 @@ class LargeMesh:
 
     async def put(self, path: str, body: object) -> Any:
         """Write through a running server."""
+        return await self.request("PUT", path, json.dumps(body))
+
+    async def request(self, method: str, path: str, body: str | None = None) -> Any:
+        """Return the JSON with which a running server responds."""
         port = next(port for port, process in zip(self.cluster.http, self.cluster.processes, strict=True) if process)
-        async with self.http.put(f"http://127.0.0.1:{port}/v1/{path}", data=json.dumps(body)) as response:
+        async with self.http.request(method, f"http://127.0.0.1:{port}/v1/{path}", data=body) as response:
             if response.status != 200:
-                raise RuntimeError(f"PUT {path}: {response.status} {await response.text()}")
+                raise RuntimeError(f"{method} {path}: {response.status} {await response.text()}")
             return await response.json()
 
     def cpu_seconds(self) -> float:

@@ -60,7 +60,7 @@ class ProxyMonitor:
         list_tokens: Callable[[], Sequence[str]],
         find_cluster_key: Callable[[], bytes | None] | None = None,
     ) -> None:
-        """`list_tokens` returns the agent's own tokens, to read rules with. Servers sign with the cluster's key."""
+        """`list_tokens` returns tokens to read rules with, first the agent's. Servers sign with the cluster's key."""
         self.snapshots, self._registry, self._local = snapshots, registry, local
         self._list_tokens = list_tokens
         self._file = RecordFile(data_dir)
@@ -309,7 +309,8 @@ class ProxyMonitor:
             label = record.label or str(key)
             record.reference = Reference(self.snapshots, subject, record.plane, label, ports, record.last_results)
         tokens = [self._local.service_token(key)] if not subject.node and key in self._local.registered else []
-        return record.reference.read([*tokens, *self._list_tokens()], now)
+        own = self._list_tokens()
+        return record.reference.read([*tokens, *own], own[0], now)
 
     def _follow_registration(self, record: ProxyRecord) -> None:
         """Keep the subject of a proxy up to date whose link no longer does."""

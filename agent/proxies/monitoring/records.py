@@ -149,8 +149,10 @@ class ProxyRecord:
         else:
             self.under_way_since = None
         reason, service = " ".join(observation.reason[: MAX_REASON - 100].split()), self.subject.service
-        if self.reference is not None and self.reference.problem:
-            reason += "; no token of its agent may read today's rules, so a denial closes nothing"
+        if self.reference is not None and self.reference.unreadable_since is not None:
+            reason += "; its agent's token lacks service:read, so all callers count as denied after five minutes"
+        elif self.reference is not None and self.reference.problem:
+            reason += "; its agent's token is refused too, so a denial closes nothing"
         gone = [port for name, port in self.closed.items() if name not in self.held]
         is_sidecar = service.kind not in GATEWAY_KINDS
         status = replace(

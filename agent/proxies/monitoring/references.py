@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, Subject
 from agent.proxies.snapshot_handle import ProxySnapshotHandle, StandIn
 from agent.proxies.snapshots import ProxySnapshots, list_refused_rules
+from agent.proxies.states import UNREADABLE_TIMEOUT
 from agent.proxies.translator import Translator
 from mesh.envoy.resource import LISTENER
 from mesh.envoy.retention.excess import ListenerRules, describe_opaque, describe_rules
@@ -22,6 +23,7 @@ from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Defaults, Dependency, Identity
 from mesh.snapshot.draft import Registration, Results, Unavailable
 from mesh.snapshot.parts import Leaf, Snapshot
+from model.errors import PermissionDenied
 from model.kinds import CONNECT_PROXY
 from model.scoped_ids import service_key
 from model.structs.catalog import NodeService
@@ -59,19 +61,25 @@ class Reference:
         self._described: tuple[Snapshot, ListenerRules] | None = None
         self.problem = ""
         """Why no token of this agent can read the rules."""
+        self.unreadable_since: float | None = None
+        """Since when the agent's own token lacks the right. One that is lost, as by a restore, is an outage instead."""
 
-    def read(self, tokens: Sequence[str], now: float) -> ListenerRules | None:
+    def read(self, tokens: Sequence[str], agent_token: str, now: float) -> ListenerRules | None:
         """Return the rules, with the first of some tokens that may read them; None while they are unknown."""
         if self._handle is not None and self._token is not None:
             for _, source in list_refused_rules(self._handle.follower):
                 self._refused[self._token], self.problem = now, str(source.error)
+                if self._token == agent_token:
+                    lacks_right = isinstance(source.error, PermissionDenied)
+                    self.unreadable_since = (self.unreadable_since or now) if lacks_right else None
         self._refused = {token: time for token, time in self._refused.items() if now < time + RETRY_INTERVAL}
         if self._token not in tokens or self._token in self._refused:
             self._follow(next((token for token in tokens if token not in self._refused), None))
         snapshot = self._handle.snapshot if self._handle is not None else None
         if snapshot is None:
-            return None
-        self.problem = ""
+            is_overdue = self.unreadable_since is not None and now >= self.unreadable_since + UNREADABLE_TIMEOUT
+            return {} if is_overdue else None
+        self.problem, self.unreadable_since = "", None
         if self._described is None or self._described[0] is not snapshot:
             if (rules := self._describe(snapshot)) is None:
                 return None

@@ -37,6 +37,8 @@ from server.query.registry import write
 MAX_UNREGISTERED = 1000
 """How many proxies an agent may report beyond the number of instances in the catalog."""
 MAX_NAME = 512
+FIRST_REPORT_TIME = 15.0
+"""Seconds within which an agent reports a new proxy, or reports to a new leader."""
 MISSED_REPORTS = 3
 """How many regular reports an agent may miss before its rows count as outdated."""
 
@@ -183,9 +185,11 @@ class StatusView:
             if status.service != service:  # An agent must not show a row to the readers of another service.
                 status = replace(status, service=service)
             return ListedProxy(key, status, registration, reporter)
-        state, reason = self._explain_silence(key, registration)
         heard_at = max((item.heard_at for item in self._table.list_reporters(key)), default=self._now)
         since, may_admit = self._table.unheard.get(key, Silence(heard_at))
+        state, reason = self._explain_silence(key, registration)
+        if state == SyncState.UNKNOWN and self._now < since + FIRST_REPORT_TIME:
+            reason = "waiting for a report of its agent"
         status = ProxyStatus(
             node=node,
             id=registration.id,

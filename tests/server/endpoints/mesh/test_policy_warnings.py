@@ -36,7 +36,8 @@ async def write(server: AclServer, *entries: dict[str, Any]) -> None:
 
 
 async def list_texts(server: AclServer, token: str = ROOT) -> list[str]:
-    return [item.text for item in (await server.call("ConfigEntry.PolicyWarnings", token=token)).warnings]
+    reply = await server.call("ConfigEntry.PolicyWarnings", token=token)
+    return [item.text for item in reply.warnings or ()]
 
 
 def narrow(service: str = "web", **egress: str) -> dict[str, Any]:
