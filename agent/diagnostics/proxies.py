@@ -11,6 +11,7 @@ MIN_SECONDS = 10.0
 """Seconds for which a proxy may be behind or disconnected before that is a finding: it may be restarting."""
 MAX_FAULTS = 5
 """The most proxies that get a finding of their own."""
+_REMEDY = "Correct that cause. If its token is refused, restart the proxy with a valid one."
 _ADVICE = "`lictor connect status -outdated` lists them with their reasons."
 
 
@@ -26,7 +27,7 @@ def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
     faulty = [status for status in facts.outdated if status.admits_denied or status.closed_ports]
     for status in faulty[:MAX_FAULTS]:
         text = f"{_name(status)} is {status.state}, and {_describe_harm(status)}: {status.reason}"
-        yield Finding(Result.FAULT, "proxies", text, "Remove that cause; the proxy then recovers by itself.")
+        yield Finding(Result.FAULT, "proxies", text, _REMEDY)
     if len(faulty) > MAX_FAULTS:
         text = f"{len(faulty) - MAX_FAULTS} more admit denied calls, or have closed ports"
         yield Finding(Result.FAULT, "proxies", text, _ADVICE)
@@ -49,9 +50,10 @@ def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
 def _describe_harm(status: ProxyStatus) -> str:
     """Say what follows from a proxy's outdated rules."""
     if status.admits_denied:
-        return "admits a call that is denied" + (", so callers are led away" if status.is_diverted else "")
+        return "admits a call that is denied" + (", so callers use other instances" if status.is_diverted else "")
     ports = status.closed_ports or ()
-    return f"has closed its port{'s' * (len(ports) > 1)} {', '.join(map(str, ports))} to hold a denial"
+    numbers = ", ".join(map(str, ports))
+    return f"has closed its port{'s' * (len(ports) > 1)} {numbers}, since its old rules admit a denied call"
 
 
 def _name(status: ProxyStatus) -> str:

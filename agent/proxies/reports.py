@@ -40,7 +40,7 @@ from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import HealthCheck, NodeService, ServiceRef
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
-from model.structs.proxy_status import ProxyAddress, SyncState
+from model.structs.proxy_status import TOKEN_REFUSED, ProxyAddress, SyncState
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -186,6 +186,7 @@ class ProxyInspector:
             running=state.running and status.state != SyncState.DISCONNECTED,
             sync_state=status.state,
             sync_reason=status.reason,
+            is_refused=status.reason.startswith(TOKEN_REFUSED),
             admits_denied=status.admits_denied,
             closed_ports=status.closed_ports,
         )

@@ -50,6 +50,7 @@ ADVICE = {
     ),
     "proxy-closed": "`lictor connect status` says why it cannot be updated. The port opens again once it is.",
     "proxy-outdated": "`lictor connect status` says why it cannot be updated.",
+    "proxy-refused": "Unless it gets another token by itself, restart it with a valid one.",
     "proxy-stalled": "Check whether its process is stopped or overloaded, or restart it.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
     "proxy-lacks-rights": "Register the service with a token that has a service identity.",

@@ -77,7 +77,7 @@ def _check_program(row: CheckServiceNode, reports: Reports, call: Call, findings
     running = [report for report in own if report.state.running]
     for report in running or own:
         check_sync(f"The gRPC program {instance.id}", report.state, findings)
-    if own and not running:
+    if own and not running and not any(report.state.is_refused for report in own):
         text = f"The gRPC program {instance.id} is not connected to the agent{describe_reason(own[0].state)}"
         findings.fault("grpc-not-running", text, ID=instance.id, NAMESPACE=instance.namespace)
     elif not own and is_grpc_program(instance):

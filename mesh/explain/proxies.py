@@ -49,6 +49,8 @@ def check_proxy(
     """
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
     check_sync(f"The proxy {proxy_id}", state, findings, Level.FAULT if is_inbound else Level.WARNING)
+    if state.is_refused:
+        return
     if not state.running:
         text = f"The proxy {proxy_id} is not connected to the agent{describe_reason(state)}"
         findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=registration.namespace)
@@ -88,9 +90,11 @@ def check_sync(subject: str, state: ProxyState, findings: Findings, level: Level
     """Report that a proxy or a gRPC program does not enforce today's rules."""
     if state.closed_ports:
         ports = ", ".join(map(str, state.closed_ports))
-        findings.add(level, "proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
+        findings.add(level, "proxy-closed", f"{subject} has closed port {ports}: its old rules admit a denied call")
     if state.admits_denied:
         findings.add(level, "proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
+    if state.is_refused:
+        findings.warn("proxy-refused", f"{subject} keeps its last configuration{describe_reason(state)}")
     if state.running and state.sync_state == SyncState.BEHIND:
         findings.warn("proxy-outdated", f"{subject} is behind{describe_reason(state)}")
 

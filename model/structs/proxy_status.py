@@ -14,6 +14,8 @@ MAX_ROWS = 200
 MAX_REASON = 600
 SERVER_REPORT_INTERVAL, CLIENT_REPORT_INTERVAL = 3.0, 60.0
 """Seconds between two reports while nothing changes."""
+TOKEN_REFUSED = "its token is refused"
+"""The beginning of the reason for a proxy that runs, but is sent nothing."""
 OUTDATED_CHECK = "_proxy_outdated:"
 """With the ID of a proxy, that of the critical check which leads its callers elsewhere."""
 OUTDATED_CHECK_NAME = "Proxy is up to date"

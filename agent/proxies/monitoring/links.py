@@ -9,6 +9,7 @@ from agent.proxies.states import STALL_TIMEOUT, Access, Delivery, Standing, find
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.snapshot.dependencies import Intentions
 from model.errors import AccessDenied
+from model.structs.proxy_status import TOKEN_REFUSED
 
 _REASONS = {
     Standing.STARTING: "its central defaults have not arrived",
@@ -50,7 +51,7 @@ class ProxyLink(Protocol):
 
 def observe_refusal(reason: str) -> Observation:
     """Return the state of a link whose own token is refused."""
-    return Observation(Standing.REFUSED, Delivery.ACKNOWLEDGED, f"its token is refused: {reason}")
+    return Observation(Standing.REFUSED, Delivery.ACKNOWLEDGED, f"{TOKEN_REFUSED}: {reason}")
 
 
 def observe_snapshot(handle: ProxySnapshotHandle, now: float) -> Observation:

@@ -1,7 +1,7 @@
 """ProxyStatus: agents report whether their proxies are up to date, and clients list that. The leader serves both."""
 
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from model.go.time import GoTime
 from model.kinds import CRITICAL, PROXY_KINDS, SERF_HEALTH
 from model.names import NodeName, ServiceName
 from model.namespaces import ANY_NAMESPACE, Stored
-from model.structs.catalog import NodeService
+from model.structs.catalog import NodeService, ServiceRef
 from model.structs.proxy_status import (
     CLIENT_REPORT_INTERVAL,
     MAX_REASON,
@@ -77,7 +77,7 @@ async def report(context: Context, args: ProxyStatusReport) -> ProxyStatusAnswer
 async def list_statuses(context: Context, args: ProxyStatusQuery) -> ProxyStatusList:
     """Return the statuses of the proxies whose services and nodes the token may read."""
     namespace, authz = scope(context, args, args.namespace, may_be_any=True)
-    index = 0
+    index, services = 0, StatusView(context).list_enforcing(args.service, namespace)
     if args.confirm:  # It makes agents repeat their queries.
         if args.service and namespace != ANY_NAMESPACE:
             authz.require("service", "read", args.service)
@@ -87,16 +87,18 @@ async def list_statuses(context: Context, args: ProxyStatusQuery) -> ProxyStatus
         if args.index > context.raft.applied_index:
             raise RpcError("Index: the cluster has not reached it")
         index = args.index or context.raft.applied_index
-        context.proxy_statuses.want_index(args.service, index)
+        for name in {service.name for service in services} or ("",):
+            context.proxy_statuses.want_index(name, index)
     rows, total, is_filtered, shown = [], 0, False, context.fsm.store.namespaces.shown
-    async for item in StatusView(context).iter_proxies(namespace, args.service):
+    async for item in StatusView(context).iter_proxies(namespace, services):
         status, own = item.status, authz.within(item.key[2])
         if not (own.service_read(status.service) and own.node_read(status.node)):
             is_filtered = True
             continue
         total += 1
         if status.state == SyncState.CURRENT and status.index < index:
-            status = replace(status, state=SyncState.BEHIND.value, reason="it has not confirmed the change yet")
+            reason, now = "it has not confirmed the change yet", GoTime.from_unix(time.time())
+            status = replace(status, state=SyncState.BEHIND.value, reason=reason, since=now)
         if status.state == SyncState.REJECTING and not own.allowed("service", "write", status.service):
             status = replace(status, reason="the reason needs service:write")  # It may quote the configuration.
         if not args.only_outdated or status.state != SyncState.CURRENT:
@@ -122,6 +124,7 @@ class StatusView:
 
     def __init__(self, context: Context) -> None:
         self._table, self._catalog = context.proxy_statuses, context.fsm.store.catalog
+        self._gateways = context.fsm.store.gateways
         self._now = self._table.clock()
         self._epoch = time.time() - self._now
         self.servers = {NodeName(member.name): member for member in context.server_members() if member.status != "left"}
@@ -143,12 +146,30 @@ class StatusView:
             return True
         return self._catalog.within(key[2]).instance(key[0], proxy_id) is None
 
-    async def iter_proxies(self, namespace: Stored = ANY_NAMESPACE, service: str = "") -> AsyncIterator[ListedProxy]:
+    def list_enforcing(self, service: str, namespace: Stored) -> list[ServiceRef]:
+        """Return a service, if one is named, and the terminating gateways that enforce its rules."""
+        if not service:
+            return []
+        own = ServiceRef(service, namespace)
+        return [own] if namespace == ANY_NAMESPACE else [own, *self._gateways.terminating_gateways(own, None)]
+
+    async def iter_proxies(
+        self, namespace: Stored = ANY_NAMESPACE, services: Collection[ServiceRef] = ()
+    ) -> AsyncIterator[ListedProxy]:
+        """Yield the proxies of some services, or else all of a namespace."""
+        names: dict[Stored, set[ServiceName]] = {namespace: set()}
+        for service in services:
+            names.setdefault(service.namespace, set()).add(ServiceName(service.name))
+        for place, wanted in names.items():
+            async for item in self._iter_namespace(place, wanted):
+                yield item
+
+    async def _iter_namespace(self, namespace: Stored, services: Collection[ServiceName]) -> AsyncIterator[ListedProxy]:
         """Yield the registered proxies and gRPC programs, and then the others that still matter."""
         slices, listed = Slices(), set()
         for node, registration in self._list_registered(namespace):
             listed.add(key := key_of(node, registration.id, registration.namespace))
-            if not service or ServiceName(defaults_name(registration)) == ServiceName(service):
+            if not services or ServiceName(defaults_name(registration)) in services:
                 yield self._describe(key, node, registration)
             if slices.is_over:
                 await slices.pause()
@@ -158,7 +179,7 @@ class StatusView:
             if (reporter := self._choose_reporter(key)) is not None:
                 status = reporter.rows[key]
                 matters = status.state != SyncState.DISCONNECTED or status.admits_denied
-                if matters and ServiceName(service) in ("", ServiceName(status.service)):
+                if matters and (not services or ServiceName(status.service) in services):
                     yield ListedProxy(key, status, None, reporter)
             if slices.is_over:
                 await slices.pause()

@@ -7,7 +7,7 @@ import pytest
 from eventloop.tasks import Tasks
 from model.structs.acl import ACLNodeIdentity
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService
-from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_entries import LinkedService, ServiceIntentionsConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.intentions import SourceIntention
 from model.structs.proxy_status import ProxyAddress, ProxyStatus
 from server.leader.proxy_watch import UNHEARD_TIMEOUT, ProxyWatch
@@ -119,3 +119,12 @@ async def test_an_agent_reports_only_on_nodes_that_it_may_write(leader):
     assert "Permission denied" in await refusal(leader.report("s2", token=token.secret_id))
     assert not await leader.list(token=token.secret_id), "it may not read the node k1"
     assert "Permission denied" in await refusal(leader.list(token="", confirm=True))
+
+
+async def test_the_proxies_of_a_service_include_its_terminating_gateways(leader):
+    await leader.register("k1", service=NodeService(kind="terminating-gateway", id="out-1", service="out", port=2))
+    entry = TerminatingGatewayConfigEntry(kind="terminating-gateway", name="out", services=[LinkedService(name="db")])
+    await leader.server.call("ConfigEntry.Apply", op="upsert", entry=entry, token=ROOT)
+    assert [row.id for row in await leader.list(service="db", confirm=True)] == ["out-1"]
+    assert {item.service for item in leader.server.proxy_statuses.list_wanted()} == {"db", "out"}
+    assert [row.id for row in await leader.list(service="web")] == ["web-1"]

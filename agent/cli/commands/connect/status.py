@@ -24,6 +24,8 @@ def run(flags: Flags) -> int:
     limit_arguments(flags)
     if flags["skip-disconnected"] and not flags["wait"]:
         raise CommandError("-skip-disconnected needs -wait")
+    if flags["timeout"] <= 0:
+        raise CommandError("-timeout must be positive")
     api, params = create_client(flags), {"service": flags["service"]}
     if flags["wait"]:
         return _wait(api, flags, params)
@@ -46,8 +48,6 @@ def _wait(api: ApiClient, flags: Flags, params: dict[str, Any]) -> int:
             time.sleep(POLL_INTERVAL)
             continue
         index = listing["Index"]
-        if not listing["Total"] and flags["service"]:
-            raise CommandError(f"Error: {flags['service']} has no proxy that this token may see")
         awaited = [row for row in listing["Proxies"] if not (flags["skip-disconnected"] and _is_absent(row))]
         if not awaited or time.monotonic() > deadline:
             break
@@ -70,6 +70,8 @@ def _fetch(api: ApiClient, params: dict[str, Any]) -> dict[str, Any]:
     listing: dict[str, Any] = api.call("GET", PATH, {name: value for name, value in params.items() if value})
     if listing["IsFiltered"] and not listing["Total"]:
         raise CommandError("Error: this token may see none of the proxies: that needs service:read and node:read")
+    if params["service"] and not listing["Total"]:
+        raise CommandError(f"Error: {params['service']} has no proxy")
     return listing
 
 

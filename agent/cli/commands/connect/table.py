@@ -263,7 +263,11 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
         (
             FORMAT,
             Flag("outdated", "Leave out the proxies that are current.", "bool", False),
-            Flag("service", "Only the proxies of this service, or the gateways with this name.", names="service"),
+            Flag(
+                "service",
+                "Only the proxies and terminating gateways of this service, or the gateways with this name.",
+                names="service",
+            ),
             Flag("skip-disconnected", "With -wait: do not wait for disconnected and unknown proxies.", "bool", False),
             Flag("timeout", "How long -wait waits.", "duration", 60 * 1_000_000_000),
             Flag("wait", "Wait until the proxies have acknowledged all changes made before.", "bool", False),

@@ -280,7 +280,9 @@ async def proxy_status(request: ApiRequest) -> ApiResponse:
     "/v1/connect/proxies",
     Operation(
         query=(
-            Param("service", "Only the proxies of this service, or the gateways with this name."),
+            Param(
+                "service", "Only the proxies and terminating gateways of this service, or the gateways with this name."
+            ),
             Param("outdated", "Leave out the proxies that are current."),
             Param("confirm", "Count a proxy as current only once it has all changes up to `min-index`, or up to now."),
             Param("min-index", "With `confirm`: the `Index` of an earlier response, or the index of a write."),

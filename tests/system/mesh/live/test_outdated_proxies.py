@@ -172,6 +172,8 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
     datacenter.assert_nothing_closes()
     datacenter.until(lambda: datacenter.list_fields("State") == dict.fromkeys(PLANES, ("disconnected",)))
     datacenter.until(lambda: all("ACL not found" in row[0] for row in datacenter.list_fields("Reason").values()))
+    explanation = datacenter.server.cli("explain", f"-token={ROOT}", "http", "tcp").stdout
+    assert "keeps its last configuration" in explanation and "is not connected" not in explanation
 
     for name in PLANES:
         datacenter.allow(name)
