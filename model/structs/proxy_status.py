@@ -19,7 +19,7 @@ TOKEN_REFUSED = "its token is refused"
 OUTDATED_CHECK = "_proxy_outdated:"
 """With the ID of a proxy, that of the critical check which leads its callers elsewhere."""
 OUTDATED_CHECK_NAME = "Proxy is up to date"
-OUTDATED_CHECK_OUTPUT = "The proxy's rules admit a call that is now denied; `lictor connect status` says why"
+OUTDATED_CHECK_OUTPUT = "The proxy has missed a denial; `lictor connect status` says why"
 
 
 class SyncState(StrEnum):
