@@ -58,13 +58,14 @@ async def report(context: Context, args: ProxyStatusReport) -> ProxyStatusAnswer
         return ProxyStatusAnswer()
     for address in args.removed or ():
         table.remove(reporter, key_of(address.node or args.agent, address.id, address.namespace))
-    room = MAX_UNREGISTERED + sum(catalog.within(ANY_NAMESPACE).count_kinds((kind,)) for kind in _KINDS)
+    room = MAX_UNREGISTERED + sum(part.count_kinds(_KINDS) for part in (catalog, *catalog.others.values()))
     for status in args.proxies or ():
         texts = status.node, status.id, status.namespace, status.service, status.kind, status.data_plane, status.state
         is_valid = max(map(len, texts)) <= MAX_NAME and len(status.closed_ports or ()) <= MAX_ROWS
-        if is_valid and len(reporter.rows) < room and authz.allowed("node", "write", status.node or args.agent):
-            node, reason = status.node or args.agent, status.reason[:MAX_REASON]
-            table.put(reporter, replace(status, node=node, agent=args.agent, reason=reason))
+        node = status.node or args.agent
+        has_room = len(reporter.rows) < room or key_of(node, status.id, status.namespace) in reporter.rows
+        if is_valid and has_room and authz.allowed("node", "write", node):
+            table.put(reporter, replace(status, node=node, agent=args.agent, reason=status.reason[:MAX_REASON]))
     if args.has_more:
         return ProxyStatusAnswer(True)
     reporter.is_complete = True

@@ -128,3 +128,10 @@ async def test_the_proxies_of_a_service_include_its_terminating_gateways(leader)
     assert [row.id for row in await leader.list(service="db", confirm=True)] == ["out-1"]
     assert {item.service for item in leader.server.proxy_statuses.list_wanted()} == {"db", "out"}
     assert [row.id for row in await leader.list(service="web")] == ["web-1"]
+
+
+async def test_an_agent_has_room_for_all_registered_proxies_and_few_others(leader, monkeypatch):
+    monkeypatch.setattr("server.endpoints.mesh.proxy_statuses.MAX_UNREGISTERED", 1)
+    rows = [{"id": name, "state": "behind"} for name in ("web-1", "gone-1", "gone-2")]
+    await leader.report("s1", *rows, {"state": "current"})
+    assert {row.id: row.state for row in await leader.list()} == {"web-1": "current", "gone-1": "behind"}
