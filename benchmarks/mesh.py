@@ -188,7 +188,7 @@ async def measure(
             yield [
                 *_describe("all start at once", costs, time_goal="60"),
                 Figure("all start at once: CPU of the simulated Envoys", own, "s"),
-                Figure("at rest: CPU", (mesh.cpu_seconds() - before) / seconds, "cores"),
+                Figure("at rest: CPU", 100 * (mesh.cpu_seconds() - before) / seconds, "% of a core"),
             ]
             await announce("single changes")
             yield await _change(mesh, phases, rounds)
