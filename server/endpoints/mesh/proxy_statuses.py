@@ -15,7 +15,7 @@ from model.errors import RpcError
 from model.go.time import GoTime
 from model.kinds import CRITICAL, PROXY_KINDS, SERF_HEALTH
 from model.names import NodeName, ServiceName
-from model.namespaces import ANY_NAMESPACE, Stored
+from model.namespaces import ANY_NAMESPACE, Stored, stored
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.proxy_status import (
     CLIENT_REPORT_INTERVAL,
@@ -63,7 +63,7 @@ async def report(context: Context, args: ProxyStatusReport) -> ProxyStatusAnswer
         texts = status.node, status.id, status.namespace, status.service, status.kind, status.data_plane, status.state
         is_valid = max(map(len, texts)) <= MAX_NAME and len(status.closed_ports or ()) <= MAX_ROWS
         node = status.node or args.agent
-        has_room = len(reporter.rows) < room or key_of(node, status.id, status.namespace) in reporter.rows
+        has_room = len(reporter.rows) < room or key_of(node, status.id, stored(status.namespace)) in reporter.rows
         if is_valid and has_room and authz.allowed("node", "write", node):
             table.put(reporter, replace(status, node=node, agent=args.agent, reason=status.reason[:MAX_REASON]))
     if args.has_more:
