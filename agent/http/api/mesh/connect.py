@@ -1,5 +1,7 @@
 """/v1/connect/ca and /v1/agent/connect: roots, configuration, leaf certificates, authorization."""
 
+import contextlib
+import itertools
 from functools import partial
 from typing import Annotated, Any
 
@@ -12,7 +14,8 @@ from mesh.intentions import find_intention
 from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
-from mesh.policies.decision import INTENTIONS
+from mesh.policies.decision import INTENTIONS, NO_ALLOWANCE
+from mesh.policies.index import PolicyIndex
 from mesh.policies.rules import (
     instance_authorization,
     intention_authorization,
@@ -169,12 +172,15 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     allowed = not CallFacts(caller).decide(authorization).refusal
     reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
     if reply.policies:
-        find_refusal = partial(_find_refusal, authorization, reply.policies, _local_instances(request, target))
-        denial = find_refusal(CallFacts(caller))
+        instances = await _find_instances(request, target, authz.allowed_every("node", "read"))
+        instances = list(PolicyIndex(reply.policies).find_distinct(instances))
+        decide = partial(_decide, authorization, reply.policies, instances)
+        denial, admitting = decide([CallFacts(caller)])
         if _UNKNOWN_ACCOUNT in denial and (accounts := await _find_accounts(request, identity)):
-            denial = next(filter(None, (find_refusal(CallFacts(caller, account)) for account in accounts)), "")
-        if denial not in ("", INTENTIONS) or allowed == bool(denial):
-            allowed, reason = not denial, f"Decided by workload policies: {denial or 'allowed'}"
+            denial, admitting = decide([CallFacts(caller, account) for account in accounts])
+        if denial not in ("", INTENTIONS) or allowed == bool(denial) or admitting:
+            allowance = f"allowed by {', '.join(admitting)}" if admitting else "allowed"
+            allowed, reason = not denial, f"Decided by workload policies: {denial or allowance}"
     decision = {"Authorized": allowed, "Reason": reason}
     return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
 
@@ -189,24 +195,41 @@ async def _find_accounts(request: ApiRequest, caller: ServiceIdentity) -> list[s
         return []
 
 
-def _find_refusal(base: Authorization, entries: Policies, instances: list[NodeService], call: CallFacts) -> str:
-    """Return the first reason for which a connection to some port of the instances is refused, or ""."""
-    for instance in instances:
+def _decide(
+    base: Authorization, entries: Policies, instances: list[NodeService], calls: list[CallFacts]
+) -> tuple[str, list[str]]:
+    """Return the first reason for which a connection to some port is refused, or else the policies that admit them."""
+    admitting = set[str]()
+    for call, instance in itertools.product(calls, instances):
         selected = select(entries, workload_of(instance))
         for port in port_numbers(instance):
             rules = instance_authorization(base, instance, port, selected)
-            if refusal := call.decide(rules).refusal:
-                return f"{refusal} ({_UNKNOWN_ACCOUNT})" if call.depends_on_account(rules) else refusal
-    return ""
+            decision = call.decide(rules)
+            if refusal := decision.refusal:
+                if call.depends_on_account(rules):
+                    refusal += f" ({_UNKNOWN_ACCOUNT})"
+                elif not port and decision.is_restricted not in (True, False):
+                    refusal += " (the target's port is not known)"
+                if decision.grants and refusal != INTENTIONS and decision.refusal in (INTENTIONS, NO_ALLOWANCE):
+                    refusal += f": {', '.join(policy.name for policy, _ in decision.grants)}"
+                return refusal, []
+            admitting.update(policy.name for policy, is_match in decision.grants if is_match is True)
+    return "", sorted(admitting)
 
 
-def _local_instances(request: ApiRequest, service: ServiceRef) -> list[NodeService]:
-    """Return the instances of a service on this agent, or a stand-in without metadata."""
+async def _find_instances(request: ApiRequest, service: ServiceRef, sees_all_nodes: bool) -> list[NodeService]:
+    """Return the instances of a service on this agent, or else all in the catalog, or a stand-in without a port."""
     instances = [
         item
         for item in request.agent.local.services.values()
         if not item.kind and (item.service.lower(), item.namespace) == (service.name.lower(), service.namespace)
     ]
+    if not instances and sees_all_nodes:  # A hidden instance might have a port that refuses the caller.
+        namespace, datacenter = request.agent.namespaces.named(service.namespace), request.agent.config.datacenter
+        args = ServiceSpecificRequest(datacenter=datacenter, service_name=service.name, namespace=namespace)
+        with contextlib.suppress(RpcError):
+            rows = (await request.cached_call("Health.ServiceNodes", args, always=True)).nodes or ()
+            instances = [row.service for row in rows if not row.service.kind]
     return instances or [NodeService(service=service.name, namespace=service.namespace)]
 
 

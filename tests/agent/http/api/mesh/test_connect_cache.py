@@ -77,7 +77,8 @@ def test_a_denial_that_no_account_would_change_names_none(agent: Agent) -> None:
     agent.json("PUT", "/v1/config", policy("safe", "allow", allowed, Selector={"Services": ["safe"]}))
     question = {"Target": "safe", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/cart"}
     denial = ask(agent, "POST", "/v1/agent/connect/authorize", question)[1]
-    assert denial == {"Authorized": False, "Reason": "Decided by workload policies: no-allow-policy-matches"}
+    reason = "Decided by workload policies: no-allow-policy-matches: default/safe"
+    assert denial == {"Authorized": False, "Reason": reason}
 
 
 def test_other_domains_below_consul_are_foreign_once_one_is_federated(agent: Agent) -> None:
