@@ -283,6 +283,12 @@ class LockOut(KnownError):
     TEXT = "this limit would lock "
 
 
+class DeletionRefused(KnownError):
+    """The deletion of an intention would not have the effect that its caller expects."""
+
+    TEXT = "no intention was deleted"
+
+
 class PeeringDisabled(KnownError):
     TEXT = "peering must be enabled to use this endpoint"
 

@@ -4,14 +4,18 @@ import itertools
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgspec
+
+from mesh.policies.authorization import Authorization
 from mesh.policies.calls import CallFacts
-from mesh.policies.decision import NO_ALLOWANCE
-from mesh.policies.rules import instance_authorization, intention_authorization, port_numbers
+from mesh.policies.decision import NO_ALLOWANCE, Evaluator
+from mesh.policies.rules import instance_authorization, intention_authorization, port_numbers, with_policies
 from mesh.policies.selection import Policies, select, workload_of
 from model.budget import charge
 from model.namespaces import spelled
 from model.structs.catalog import NodeService, ServiceRef
 from model.structs.intentions import Intention
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 
 class DecidingPolicies(NamedTuple):
@@ -42,3 +46,14 @@ def attribute_calls(
         return [entry for entry in entries if f"{spelled(entry.namespace)}/{entry.name}" in names]
 
     return DecidingPolicies(find_entries(admitting), find_entries(refusing))
+
+
+def may_admit(entry: WorkloadPolicyConfigEntry, call: CallFacts) -> bool:
+    """Return whether a rule of a policy may allow a call, at whatever port, and regardless of all other rules."""
+    charge(60)
+    rules = with_policies(Authorization("", ""), [entry], {})
+    return any(
+        Evaluator(rules, True, call.evaluate).matches_policy(msgspec.structs.replace(policy, ports=None)) is not False
+        for policy in rules.policies
+        if policy.action == "allow" and not policy.dry_run and not policy.is_fallback
+    )

@@ -122,8 +122,13 @@ LOCKED_OUT = "Locked out by a deletion. To undo that: lictor intention delete -u
 """The description that marks the denial which a deletion has written; see `server.endpoints.mesh.lockouts`."""
 
 
+def is_lockout(intention: Intention | SourceIntention) -> bool:
+    """Return whether an intention is the denial that a deletion has written."""
+    return intention.action == "deny" and intention.description == LOCKED_OUT
+
+
 class IntentionRequest(Wire, frozen=True):
-    """Arguments of `Intention.Apply`. A deletion whose intention has an action neither writes nor keeps a lockout."""
+    """Arguments of `Intention.Apply`. A deletion whose intention `is_lockout` removes no other."""
 
     datacenter: str = ""
     intention: Intention | None = None
@@ -180,6 +185,7 @@ class IntentionQueryRequest(Query, frozen=True):
     A caller of `Intention.Match` that `enforces_policies` gets the workload policies of the destinations, except those
     for Pods of another `kubernetes_namespace`. For any other, all callers are denied if a policy may deny one.
     `Intention.Get` finds an intention in audit mode only for a caller that `knows_audit`.
+    With `plans_deletion`, `Intention.Check` also reports what deleting the intention between the two names would do.
     """
 
     check: IntentionQueryCheck | None = None
@@ -190,6 +196,7 @@ class IntentionQueryRequest(Query, frozen=True):
     enforces_policies: Annotated[bool, WIRE_OMIT] = False
     kubernetes_namespace: Annotated[str, WIRE_OMIT] = ""
     knows_audit: Annotated[bool, WIRE_OMIT] = False
+    plans_deletion: Annotated[bool, WIRE_OMIT] = False
 
 
 class IntentionListRequest(Query, frozen=True):
@@ -206,6 +213,7 @@ class IntentionQueryCheckResponse(Wire, frozen=True):
     allowed: bool = False
     admitting_policies: Annotated[list[str] | None, WIRE_OMIT] = None
     refusing_policies: Annotated[list[str] | None, WIRE_OMIT] = None
+    deletion: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class IndexedCallerAccounts(Meta, frozen=True):

@@ -34,6 +34,7 @@ from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import (
+    LOCKED_OUT,
     IndexedCallerAccounts,
     IndexedIntentionMatches,
     IndexedIntentions,
@@ -44,6 +45,7 @@ from model.structs.intentions import (
     IntentionQueryRequest,
     IntentionRequest,
     SourceIntention,
+    is_lockout,
 )
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from server.compat.audit_mode import hide_audited
@@ -52,7 +54,7 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.deleted_spellings import is_deleted_spelling, record_deleted_spelling
 from server.endpoints.mesh.entry_changes import change_intention, write_entry
 from server.endpoints.mesh.entry_rights import require_destination
-from server.endpoints.mesh.lockouts import compose_lockout, is_kept_lockout
+from server.endpoints.mesh.lockouts import plan_deletion, plan_unlock
 from server.endpoints.mesh.policies import calls_from, deny_all_callers, instances_of, policies_of, substitute_denials
 from server.query.authorizer import Authorizer, Scope, authorizer, is_foreign, scope
 from server.query.context import Context
@@ -297,8 +299,15 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     authz.require("service", "read", destination.name)
     store, default_allow = context.fsm.store, context.acl.settings.allows_connections
     intention = _find_first(store, source, destination, watch)
+    plan = ""
+    if args.plans_deletion:
+        destination = _as_stored(store, destination)
+        authz.require("intention", "read", destination.name)
+        sides = {"source_ns": spelled(source.namespace), "destination_ns": spelled(destination.namespace)}
+        deletion = Intention(source_name=source.name, destination_name=destination.name)
+        plan = plan_deletion(store, msgspec.structs.replace(deletion, **sides), intention)
     if not (entries := policies_of(store, destination, watch)):
-        return IntentionQueryCheckResponse(allowed=summarize(intention, default_allow) is True)
+        return IntentionQueryCheckResponse(allowed=summarize(intention, default_allow) is True, deletion=plan)
     policies, instances = PolicyIndex(entries), instances_of(store, destination, watch)[0]
     calls, instances = calls_from(store, source, watch), list(policies.find_distinct(instances))
     allowed = all(policies.decide(call, instance, intention, default_allow) for call in calls for instance in instances)
@@ -306,7 +315,7 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         return IntentionQueryCheckResponse(allowed)
     deciding = attribute_calls(entries, calls, instances, intention)
     admitting, refusing = ([entry.name for entry in group] or None for group in deciding)
-    return IntentionQueryCheckResponse(allowed, admitting, refusing)
+    return IntentionQueryCheckResponse(allowed, admitting, refusing, plan)
 
 
 def _find_first(
@@ -376,11 +385,13 @@ async def apply(context: Context, args: IntentionRequest) -> str:
             raise RpcError("Cannot modify Destination partition/namespace/name for an intention once it exists.")
     if store.namespaces.enabled and args.op != "delete":
         check_unqualified("SourceName", source.name, args.intention.source_ns)
-    if args.op == "delete" and not is_by_id and not intention.action:
-        if is_kept_lockout(store, intention):
-            return ""
+    if args.op == "delete" and not is_by_id:
         first = _find_first(store, source, destination, None, intention.source_peer)
-        if (denial := compose_lockout(store, intention, first)) is not None:
+        plan = plan_unlock(store, intention) if is_lockout(intention) else plan_deletion(store, intention, first)
+        if plan == "keep" or (plan == "nothing" and is_lockout(intention)):
+            return ""
+        if plan == "lock-out":
+            denial = msgspec.structs.replace(intention, action="deny", description=LOCKED_OUT)
             return await apply(context, msgspec.structs.replace(args, op="create", intention=denial))
     create_mutation = _MUTATIONS.get(args.op)
     if create_mutation is None:

@@ -4,7 +4,12 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.client import create_client
-from agent.cli.commands.connect.policy_notes import format_names, warn_of_decision, warn_of_policies
+from agent.cli.commands.connect.policy_notes import (
+    format_names,
+    name_deciding_policies,
+    warn_of_decision,
+    warn_of_policies,
+)
 from agent.cli.commands.traffic.dry_run import fetch_unused, report_dry_run
 from agent.cli.commands.traffic.queries import print_notes
 from agent.cli.errors import CommandError
@@ -54,6 +59,16 @@ def _join(namespace: str, name: str) -> str:
     return f"{namespace}/{name}" if namespace else name
 
 
+def _split(source: str, destination: str) -> dict[str, str]:
+    """Return the fields of an intention that name its two sides."""
+    fields = {}
+    for side, text in (("Source", source), ("Destination", destination)):
+        namespace, _, fields[f"{side}Name"] = text.rpartition("/")
+        if namespace:
+            fields[f"{side}NS"] = namespace
+    return fields
+
+
 def _format_side(intention: dict[str, Any], side: str) -> str:
     """Return the "Source" or the "Destination" of an intention, with its namespace unless that is `default`."""
     return _join(stored(intention.get(f"{side}NS") or ""), intention[f"{side}Name"])
@@ -67,11 +82,7 @@ def create(flags: Flags) -> int:
     if flags["file"]:
         bodies = [_with_action(_read_intention(name), name, flags) for name in flags.arguments]
     else:
-        bodies = [{"Action": "deny" if flags["deny"] else "allow"}]
-        for side, text in zip(("Source", "Destination"), _parse_pair(api, flags.arguments), strict=True):
-            namespace, _, bodies[0][f"{side}Name"] = text.rpartition("/")
-            if namespace:
-                bodies[0][f"{side}NS"] = namespace
+        bodies = [{"Action": "deny" if flags["deny"] else "allow", **_split(*_parse_pair(api, flags.arguments))}]
         if flags["meta"]:
             bodies[0]["Meta"] = flags["meta"]
     bodies = [{**body, "Audit": True} for body in bodies] if flags["audit"] else bodies
@@ -205,6 +216,7 @@ def check(flags: Flags) -> int:
         print_json(result)
     else:
         print(paint_status("allow", "Allowed") if result["Allowed"] else paint_status("deny", "Denied"))
+        name_deciding_policies(result)
     return 0 if result["Allowed"] else 1
 
 
@@ -313,27 +325,85 @@ def delete(flags: Flags) -> int:
     if len(flags.arguments) not in (1, 2):
         return fail("Error: command requires exactly 1 or 2 arguments")
     api = create_client(flags)
+    if flags["unlock"]:
+        return _unlock(api, flags)
     if flags["dry-run"]:
-        return report_dry_run(api, flags, {"DeleteIntentions": [_find_intention(api, flags.arguments)]})
+        return _preview_deletion(api, flags)
     if len(flags.arguments) == 1:
         api.call("DELETE", f"/v1/connect/intentions/{flags.arguments[0]}")
         print("Intention deleted.")
         warn_of_policies(api)
         return 0
     source, destination = _parse_pair(api, flags.arguments)
-    unlock = {"unlock": "true"} if flags["unlock"] else {}
-    api.call("DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination, **unlock})
-    print("Intention deleted.")
-    if _is_denied_by_intention(api, source, destination):
-        undo = f"lictor intention delete -unlock '{source}' '{destination}'"
-        print_notes([printable(f"A denial now keeps {source} out despite the policies of {destination}; undo: {undo}")])
+    before = _fetch_if_readable(api, source, destination)
+    api.call("DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination})
+    if _is_lockout(_fetch_if_readable(api, source, destination)):
+        outcome = "stays locked out of" if _is_lockout(before) else "is now locked out of"
+        print(printable(f"{source} {outcome} {destination} by an intention that denies it."))
+        print_notes([printable(f"To undo that: lictor intention delete -unlock '{source}' '{destination}'")])
+        return 0
+    print("There is no such intention; nothing was deleted." if before is None else "Intention deleted.")
+    if source.endswith("*") or destination.endswith("*"):
+        warn_of_policies(api, "" if destination.endswith("*") else destination)
     else:
         warn_of_decision(api, source, destination, admitting=True, refusing=True)
     return 0
 
 
-def _is_denied_by_intention(api: ApiClient, source: str, destination: str) -> bool:
-    try:
-        return (_fetch_exact(api, source, destination) or {}).get("Action") == "deny"
-    except ApiError:
+def _unlock(api: ApiClient, flags: Flags) -> int:
+    """Remove a lockout. It is looked up here too, since older agents would delete any intention."""
+    intention = _find_intention(api, flags.arguments) if len(flags.arguments) == 1 else None
+    names = [_format_side(intention, side) for side in ("Source", "Destination")] if intention else flags.arguments
+    source, destination = _parse_pair(api, names)
+    if (intention := intention or _fetch_exact(api, source, destination)) is None:
+        print("There is no such intention; nothing to unlock.")
+    elif not _is_lockout(intention):
+        return fail("Error: nothing to unlock, as no deletion has written this intention. To delete it, omit -unlock")
+    elif flags["dry-run"]:
+        return report_dry_run(api, flags, {"DeleteIntentions": [intention]})
+    else:
+        api.call(
+            "DELETE", "/v1/connect/intentions/exact", {"source": source, "destination": destination, "unlock": True}
+        )
+        print("Intention deleted.")
+    warn_of_decision(api, source, destination, admitting=True, refusing=True)
+    return 0
+
+
+def _preview_deletion(api: ApiClient, flags: Flags) -> int:
+    """Show the observed calls that a deletion would deny, also if it would write a denial instead."""
+    if len(flags.arguments) == 2 and not flags.arguments[0].startswith("peer:"):
+        source, destination = _parse_pair(api, flags.arguments)
+        existing = _fetch_exact(api, source, destination)
+        if existing is None or _is_lockout(existing):
+            check = api.get("/v1/connect/intentions/check", source=source, destination=destination, deletion=True)
+            if (plan := check.get("Deletion")) == "keep":
+                print_notes([printable(f"{source} would stay locked out of {destination}.")])
+                return report_dry_run(api, flags, {})
+            if plan == "lock-out":
+                print_notes(
+                    [printable(f"{source} would be locked out of {destination} by an intention that denies it.")]
+                )
+                return report_dry_run(
+                    api, flags, {"WriteIntentions": [{"Action": "deny", **_split(source, destination)}]}
+                )
+            if plan == "nothing":
+                print_notes(["There is no such intention; nothing would be deleted."])
+                return report_dry_run(api, flags, {})
+    return report_dry_run(api, flags, {"DeleteIntentions": [_find_intention(api, flags.arguments)]})
+
+
+def _is_lockout(intention: dict[str, Any] | None) -> bool:
+    if intention is None or intention.get("Action") != "deny":
         return False
+    from model.structs.intentions import LOCKED_OUT  # Slow to import.
+
+    return intention.get("Description") == LOCKED_OUT
+
+
+def _fetch_if_readable(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:
+    """Fetch the intention between two services; None when there is none, and empty if that is not known."""
+    try:
+        return _fetch_exact(api, source, destination)
+    except ApiError:
+        return {}

@@ -19,6 +19,14 @@ def warn_of_decision(api: ApiClient, source: str, destination: str, *, admitting
             _warn(f"these workload policies refuse calls from {source} to {destination}", names)
 
 
+def name_deciding_policies(result: dict[str, Any]) -> None:
+    """Name the policies in the result of a check."""
+    admitting, refusing = result.get("AdmittingPolicies"), result.get("RefusingPolicies")
+    if names := admitting if result["Allowed"] else refusing:
+        effect = "admit the caller" if result["Allowed"] else "refuse some calls" if admitting else "refuse the caller"
+        print_notes([printable(f"These workload policies {effect}: {format_names(names)}")])
+
+
 def warn_of_policies(api: ApiClient, destination: str = "") -> None:
     """Name the policies that may decide about the callers of a service, or of any, if the token may read them."""
     with contextlib.suppress(ApiError):  # Consul and older agents have none.

@@ -607,7 +607,7 @@ Creates an intention between two services, or intentions from files. A file with
         ".intention",
         "delete",
         "Deletes an intention",
-        (_DRY_RUN, SINCE, Flag("unlock", "Remove the denial that an earlier deletion has written.", "bool", False)),
+        (_DRY_RUN, SINCE, Flag("unlock", "Remove only the denial that a deletion has written.", "bool", False)),
         """
 Deletes the intention between two services, or the one with the given ID.
 

@@ -7,6 +7,7 @@ import msgspec
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
 from model.errors import (
+    DeletionRefused,
     IntentionNotFound,
     MalformedId,
     RpcError,
@@ -14,6 +15,7 @@ from model.errors import (
 from model.go.json import JsonError, from_json, parse_json
 from model.namespaces import NAMESPACES_IN_JSON, partition_problem, queried
 from model.structs.intentions import (
+    LOCKED_OUT,
     IndexedIntentionMatches,
     Intention,
     IntentionListRequest,
@@ -36,7 +38,9 @@ POLICIES = Param(
     "The client enforces workload policies, or only shows intentions. Otherwise it gets denials where one applies.",
     "flag",
 )
-UNLOCK = Param("unlock", "Also remove the denial that an earlier deletion has written, and write none.", "flag")
+UNLOCK = Param("unlock", "Remove only the denial that an earlier deletion has written.", "flag")
+DELETION = Param("deletion", "Also report what a deletion would do: delete, nothing, lock-out or keep.", "flag")
+_REFUSED = {409: "The deletion is refused: it would leave a policy in force, or there is no lockout to remove."}
 
 
 class Side(NamedTuple):
@@ -115,6 +119,8 @@ def _between(intention: Intention, source: Side, destination: Side) -> Intention
 def _intention_error(error: RpcError) -> Exception:
     if isinstance(error, IntentionNotFound):
         return HttpError(404, IntentionNotFound.TEXT)
+    if isinstance(error, DeletionRefused):
+        return HttpError(409, error.own_text)
     if isinstance(error, MalformedId) and not error.text.startswith("Intention lookup"):
         return HttpError(400, error.text)
     return error
@@ -200,12 +206,19 @@ async def put_exact(request: ApiRequest) -> bool:
     return True
 
 
-@route("DELETE", "/v1/connect/intentions/exact", Operation(query=(DC, SOURCE, DESTINATION, UNLOCK), answer=bool))
+@route(
+    "DELETE",
+    "/v1/connect/intentions/exact",
+    Operation(query=(DC, SOURCE, DESTINATION, UNLOCK), answer=bool, statuses=_REFUSED),
+)
 async def delete_exact(request: ApiRequest) -> bool:
     """Remove the intention between two names. Without one, deny a caller that a policy from a file admits."""
     source, destination = one_name(request, "source"), one_name(request, "destination")
-    intention = Intention(action="deny" if request.has(UNLOCK.name) else "")
-    await _apply(request, "delete", _between(intention, source, destination))
+    intention = Intention(action="deny", description=LOCKED_OUT) if request.has(UNLOCK.name) else Intention()
+    try:
+        await _apply(request, "delete", _between(intention, source, destination))
+    except DeletionRefused as error:
+        raise _intention_error(error) from None
     return True
 
 
@@ -260,8 +273,9 @@ async def policies(request: ApiRequest) -> ApiResponse:
     "GET",
     "/v1/connect/intentions/check",
     Operation(
-        query=(*ASK, SOURCE, DESTINATION, Param("source-type", "Type of the source.", choice=("consul",))),
-        answer={"Allowed": bool, "AdmittingPolicies": [str], "RefusingPolicies": [str]},
+        query=(*ASK, SOURCE, DESTINATION, DELETION, Param("source-type", "Type of the source.", choice=("consul",))),
+        answer={"Allowed": bool, "AdmittingPolicies": [str], "RefusingPolicies": [str], "Deletion": str},
+        statuses=_REFUSED,
     ),
 )
 async def check(request: ApiRequest) -> Any:
@@ -278,9 +292,17 @@ async def check(request: ApiRequest) -> Any:
         destination_ns=queried(destination.namespace),
         source_type="consul",
     )
-    reply = await request.call("Intention.Check", IntentionQueryRequest(check=query, **request.query_options()))
-    policies = {"AdmittingPolicies": reply.admitting_policies, "RefusingPolicies": reply.refusing_policies}
-    return {"Allowed": reply.allowed, **{key: names for key, names in policies.items() if names}}
+    args = IntentionQueryRequest(check=query, plans_deletion=request.has(DELETION.name), **request.query_options())
+    try:
+        reply = await request.call("Intention.Check", args)
+    except DeletionRefused as error:
+        raise _intention_error(error) from None
+    details = {
+        "AdmittingPolicies": reply.admitting_policies,
+        "RefusingPolicies": reply.refusing_policies,
+        "Deletion": reply.deletion,
+    }
+    return {"Allowed": reply.allowed, **{key: value for key, value in details.items() if value}}
 
 
 @route(

@@ -48,6 +48,15 @@ def test_a_dry_run_writes_nothing_and_names_the_gaps(api: FakeApi) -> None:
     assert api.requests[-2][1] == {"Default": "deny"}
 
 
+def test_a_dry_run_of_a_deletion_that_locks_out_shows_the_denied_calls(api: FakeApi) -> None:
+    api.responses |= {DRY_RUN: DENIED, "/v1/traffic/services": [], "/v1/connect/intentions/exact": 404}
+    api.responses["/v1/connect/intentions/check"] = {"Allowed": True, "Deletion": "lock-out"}
+    assert api.run("intention", "delete", "-dry-run", "web", "api").code == 2
+    assert api.requests[-2][1] == {
+        "WriteIntentions": [{"Action": "deny", "SourceName": "web", "DestinationName": "api"}]
+    }
+
+
 def test_a_dry_run_of_an_entry_keeps_its_output_and_exit_code(api: FakeApi, tmp_path: Path) -> None:
     (path := tmp_path / "api.json").write_text(json.dumps(suggestion("api")["Entry"]))
     unchecked = api.run("config", "write", "-dry-run", path)
