@@ -19,6 +19,7 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import KINDS_BY_TYPE, ConfigEntry
 from model.structs.intentions import (
     SourceIntention,
+    is_lockout,
 )
 
 AnyEntry = TypeVar("AnyEntry", bound=ConfigEntry)
@@ -271,12 +272,15 @@ def report_other_intentions(
     reasons += [
         (item, f"does not keep {item} from calling {service}, which an intention allows") for item in merged.kept
     ]
+    lockouts = {Caller(item.name, origin_of(item)) for item in merged.entry.sources or () if is_lockout(item)}
     for caller, reason in reasons:
-        hint = describe_deletion(caller, service)
-        document.note("", f"{reason} in {origin.reference}" if origin else f"{reason} that was made by hand{hint}")
+        author = f"in {origin.reference}" if origin else describe_manual(caller, service, caller in lockouts)
+        document.note("", f"{reason} {author}")
 
 
-def describe_deletion(caller: Caller, service: str) -> str:
-    """Return the end of a message with the command that deletes a manual intention; it cannot name remote callers."""
+def describe_manual(caller: Caller, service: str, is_locked_out: bool) -> str:
+    """Return the end of a message about a manual intention: its origin, and for a local caller how to delete it."""
+    if is_locked_out:
+        return f"since a deletion locked it out: lictor intention delete -unlock '{caller}' '{service}'"
     is_remote = caller.origin.peer or caller.origin.sameness_group
-    return "" if is_remote else f": lictor intention delete '{caller}' '{service}'"
+    return "that was made by hand" + ("" if is_remote else f": lictor intention delete '{caller}' '{service}'")

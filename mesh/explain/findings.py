@@ -158,6 +158,7 @@ ADVICE = {
     "no-policy-allows": "Add a rule for the caller to one of them, or to the document that it comes from.",
     "policies-decide": "Describe a request with -path, -method and -header; only the proxy sees addresses and claims.",
     "intention-overrides": "Remove that denial: no policy overrides it.",
+    "locked-out": "Undo that: lictor intention delete -unlock SRC DST",
     "token-required": "Send a token from the provider: Authorization: Bearer …",
     "token-judged-by-proxy": "",
     "account-unknown": "",

@@ -27,7 +27,7 @@ from mesh.services.native import is_grpc_program
 from mesh.services.ports import find_port_number
 from model.feature_gates import STRICT_INTENTIONS
 from model.structs.catalog import NodeService, ServiceRef
-from model.structs.intentions import Intention
+from model.structs.intentions import Intention, is_lockout
 
 MAX_NAMES = 5
 """The most policies that a finding lists."""
@@ -59,6 +59,10 @@ def check_access(
         rules = for_plain_callers(rules) if call.source.name == PLAIN_CALLERS else rules
         access = Access(call, cluster, rules, is_http, _describe_call(call, caller, rules, cluster))
         needs_envoy |= is_http and (rules.has_condition(*HTTP_KEYS) or bool(rules.policy_providers))
+        if intention is not None and is_lockout(intention):
+            text = f"A deletion has written the intention that denies {call.source} => {deciding}"
+            result.fault("locked-out", text, **call._replace(destination=deciding).placeholders())
+            continue
         if _report_policies(access, service, result) or result.has_fault:
             continue
         if not isinstance(intentions, Unknown):

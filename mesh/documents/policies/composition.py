@@ -8,7 +8,7 @@ import msgspec
 from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import DENIES_MORE, UNSAFE, Document, reporting_refusal
 from mesh.documents.draft import Draft, DraftEntry, SharedState
-from mesh.documents.intentions import Caller, denies_all, describe_deletion, origin_of, wildcard_of
+from mesh.documents.intentions import Caller, denies_all, describe_manual, origin_of, wildcard_of
 from mesh.documents.names import ISTIO_ROOT
 from mesh.documents.policies.scope import Policy, spell_services
 from mesh.intentions import WILDCARD, without_audited
@@ -22,6 +22,7 @@ from model.names import EntryKey
 from model.namespaces import stored
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.intentions import is_lockout
 from model.structs.workload_policy import WorkloadPolicyConfigEntry, WorkloadSelector
 
 
@@ -160,16 +161,15 @@ def _report_intentions(draft: Draft, policy: Policy) -> None:
         origin = f"in {part.documents[0].reference}" if part is not None else "that was made by hand"
         for source in (without_audited(entries[0]).sources if entries else None) or ():
             caller = Caller(source.name, origin_of(source))
-            hint = describe_deletion(caller, service) if part is None else ""
+            author = describe_manual(caller, service, is_lockout(source)) if part is None else origin
             if denies_all(source):
-                reason = f"does not let {caller} call {service}, which an intention denies {origin}"
-                policy.document.note("", reason + hint)
+                policy.document.note("", f"does not let {caller} call {service}, which an intention denies {author}")
             elif (source.permissions or entries[0].jwt) and (source.name == WILDCARD or _may_match(policy, caller)):
                 reason = f"overrides the permissions and tokens that an intention {origin} requires of {caller}"
                 policy.document.note("", f"{reason} at {service}")
             elif source.name != WILDCARD:
-                reason = f"does not keep {caller} from calling {service}, which an intention allows {origin}"
-                policy.document.note("", reason + hint)
+                reason = f"does not keep {caller} from calling {service}, which an intention allows {author}"
+                policy.document.note("", reason)
         common = draft.find_versions(ServiceIntentionsConfigEntry, wildcard_of(service))[:1]
         named = {(source.name, origin_of(source)) for entry in entries[:1] for source in entry.sources or ()}
         for source in (source for entry in common for source in without_audited(entry).sources or ()):
