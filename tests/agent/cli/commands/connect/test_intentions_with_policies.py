@@ -106,6 +106,91 @@ def test_a_deletion_without_effect_on_another_policy_is_refused(agent: Agent, so
     assert done.returncode == 1 and "the workload-policy by-hand lets" in done.stderr
 
 
+@pytest.mark.parametrize("pair", [("web", "*"), ("*", "starred"), ("*", "*")])
+def test_a_deletion_with_a_wildcard_is_refused_while_a_policy_admits(agent: Agent, pair: tuple[str, str]) -> None:
+    write(agent, "starred", istio("starred"))
+    for flags in ([], ["-dry-run"]):
+        done = agent.cli("intention", "delete", *flags, *pair)
+        assert (done.returncode, done.stdout) == (1, "") and "the workload-policy" in done.stderr
+    assert agent.request("DELETE", "/v1/connect/intentions/exact?source={}&destination={}".format(*pair))[0] == 409
+    expect(agent, "web", "starred", True)
+
+
+def test_a_deletion_with_a_wildcard_ignores_policies_for_other_services(agent: Agent) -> None:
+    write(agent, "elsewhere", istio("elsewhere"))
+    done = agent.cli("intention", "delete", "*", "unselected")
+    assert (done.returncode, done.stdout) == (0, "There is no such intention; nothing was deleted.\n")
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+def test_unlocking_leaves_an_intention_that_was_made_by_hand(agent: Agent, action: str) -> None:
+    name = f"own-{action}"
+    path = f"/v1/connect/intentions/exact?source=web&destination={name}"
+    assert "nothing to unlock" in agent.cli("intention", "delete", "-unlock", "web", name).stdout
+    agent.cli("intention", "create", f"-{action}", "web", name)
+    for arguments in (["web", name], [agent.json("GET", path)["ID"]], ["-dry-run", "web", name]):
+        done = agent.cli("intention", "delete", "-unlock", *arguments)
+        assert done.returncode == 1 and "nothing to unlock" in done.stderr
+    assert agent.request("DELETE", f"{path}&unlock")[0] == 409
+    assert agent.json("GET", path)["Action"] == action
+
+
+def test_authorize_knows_the_ports_of_instances_on_other_agents(agent: Agent) -> None:
+    def authorize(source: str) -> Any:
+        body = {"Target": "remote", "ClientCertURI": f"spiffe://x.consul/ns/default/dc/dc1/svc/{source}"}
+        return agent.json("POST", "/v1/agent/connect/authorize", body)
+
+    def register(port: int) -> None:
+        service = {"ID": f"remote-{port}", "Service": "remote", "Port": port, "Connect": {"Native": True}}
+        agent.json("PUT", "/v1/catalog/register", {"Node": "far", "Address": "127.0.0.3", "Service": service})
+
+    agent.json("PUT", "/v1/config-documents", {"Documents": [{"Document": item} for item in linkerd("remote")]})
+    agent.json("PUT", "/v1/connect/intentions/exact?source=web&destination=*", {"Action": "deny"})
+    try:
+        unknown = authorize("web")
+        assert not unknown["Authorized"] and "port is not known" in unknown["Reason"]
+        register(80)
+        agent.until(lambda: authorize("web")["Authorized"])
+        assert "allowed by default/remote" in authorize("web")["Reason"]
+        assert not authorize("other")["Authorized"] and "default/remote" in authorize("other")["Reason"]
+        register(81)
+        agent.until(lambda: not authorize("web")["Authorized"])
+    finally:
+        agent.json("PUT", "/v1/catalog/deregister", {"Node": "far"})
+        agent.json("DELETE", "/v1/connect/intentions/exact?source=web&destination=*")
+
+
+def test_a_dry_run_says_what_the_deletion_would_do(agent: Agent) -> None:
+    write(agent, "tried", istio("tried"))
+    done = agent.cli("intention", "delete", "-dry-run", "web", "tried")
+    assert done.returncode == 0 and "web would be locked out of tried" in done.stderr
+    expect(agent, "web", "tried", True)
+    assert "nothing would be deleted" in agent.cli("intention", "delete", "-dry-run", "other", "tried").stderr
+    agent.cli("intention", "delete", "web", "tried")
+    assert "would stay locked out" in agent.cli("intention", "delete", "-dry-run", "web", "tried").stderr
+    assert agent.cli("intention", "delete", "-dry-run", "-unlock", "web", "tried").returncode == 0
+    expect(agent, "web", "tried", False)
+
+
+def test_a_lockout_is_reported_as_one_and_kept_only_while_a_policy_needs_it(agent: Agent, tmp_path: Any) -> None:
+    write(agent, "told", istio("told"))
+    (path := tmp_path / "policy.json").write_text(json.dumps(istio("told")[0]))
+    assert agent.cli("intention", "delete", "web", "told").stdout.startswith("web is now locked out of told")
+    assert agent.cli("intention", "delete", "web", "told").stdout.startswith("web stays locked out of told")
+    assert "intention delete -unlock 'web' 'told'" in agent.cli("config", "write", str(path)).stderr
+    assert "intention delete -unlock web told" in agent.cli("explain", "web", "told").stdout
+    assert agent.cli("config", "delete", f"-filename={path}").returncode == 0
+    assert agent.cli("intention", "delete", "web", "told").stdout == "Intention deleted.\n"
+    assert agent.request("GET", "/v1/config/service-intentions/told")[0] == 404
+
+
+@pytest.mark.parametrize(("source", "output"), [("web", "Allowed\n"), ("other", "Denied\n")])
+def test_a_check_names_the_policy(agent: Agent, source: str, output: str) -> None:
+    write(agent, "checked", istio("checked"))
+    done = agent.cli("intention", "check", source, "checked")
+    assert done.stdout == output and "checked.default.authorizationpolicy" in done.stderr
+
+
 @pytest.mark.parametrize(
     "line",
     [
