@@ -18,6 +18,7 @@ from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
+from mesh.snapshot.parts import Snapshot
 
 if TYPE_CHECKING:
     from mesh.envoy.retention.history import ChainHistory
@@ -32,6 +33,8 @@ class EnvoyStream(Protocol):
     history: "ChainHistory"
     problems: dict[str, str]
     answers: int
+    snapshots: Mapping[str, Snapshot]
+    """Those that it was given last."""
 
     @property
     def is_delivered(self) -> bool:
@@ -73,6 +76,8 @@ class _Link:
         composed, stream = self.observe_composition(now), self.stream
         if composed.standing is Standing.REFUSED:
             return composed
+        if not stream.snapshots and self.record.refusal is not None and self.record.is_refused(now):
+            return self.record.refusal  # A token that lacks a right is refused only once there is something to send.
         if stream.problems and composed.delivery is not Delivery.STALLED and (rejection := self._find_rejection()):
             ports = stream.history.list_closed_ports(self.owner)
             return Observation(composed.standing, Delivery.REJECTED, rejection, ports)

@@ -581,8 +581,9 @@ class DeltaXdsStream:
                 return
         links = self._links
         links.refuse(error.text)
-        if not links:  # After a reconnect, Envoy says at once what it has.
+        if not (links and self.snapshots):  # After a reconnect, Envoy says at once what it has.
             await _wait_until(lambda: self._has_secrets and self.delta.wants_listeners, REFUSAL_STEP)
+        if not links:
             labels = list(monitor.find_records(self._client)) or ([] if self._is_host else [self._label])
             links.update(dict.fromkeys(labels, ServedProxy(self._client, refusal=error.text)))
 

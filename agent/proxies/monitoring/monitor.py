@@ -257,7 +257,8 @@ class ProxyMonitor:
             self._remove(record)
             return
         excessive = []
-        if may_miss_denials(observation.standing, observation.delivery):
+        is_catching_up = record.unsure_since is not None and observation.delivery is Delivery.UNDER_WAY
+        if is_catching_up or may_miss_denials(observation.standing, observation.delivery):  # It may fail again.
             excessive = record.compare(self._read_reference(record, now), now)
         else:
             record.stop_comparing()

@@ -191,6 +191,25 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
     datacenter.until(lambda: datacenter.list_passing() == datacenter.list_healthy() == set(PLANES))
 
 
+def test_a_proxy_whose_token_has_lost_its_right_closes_at_a_denial_and_not_before(datacenter):
+    def set_identities(choose):
+        for name, token in datacenter.tokens.items():
+            identities = [{"ServiceName": choose(name)}]
+            datacenter.put(f"acl/token/{token['AccessorID']}", {**token, "ServiceIdentities": identities})
+
+    datacenter.start(*PLANES)
+    set_identities(lambda name: "another")
+    datacenter.assert_nothing_closes()
+    for name in PLANES:
+        datacenter.allow(name)
+    datacenter.until(lambda: not datacenter.list_passing())
+
+    set_identities(lambda name: name)
+    for name in PLANES:
+        datacenter.allow(name, "till")
+    datacenter.until(lambda: datacenter.list_passing() == datacenter.list_healthy() == set(PLANES))
+
+
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
     relays = {"tcp": Relay(datacenter.client.ports["grpc"]), "pod": Relay(datacenter.server.ports["grpc"])}
     datacenter.start("tcp", "pod", "http", grpc_ports={name: relay.port for name, relay in relays.items()})
