@@ -37,6 +37,33 @@ class Change(NamedTuple):
     moves: tuple = ()
 
 
+def compose_sources(intentions):
+    """Return the sources of a `service-intentions` entry."""
+    sources = []
+    for source, intention in intentions.items():
+        fields = {"Name": source.name, "Peer": source.peer}
+        fields |= {"Namespace": source.namespace} if source.namespace != "default" else {}
+        if isinstance(intention, tuple):
+            permissions = [{"Action": action, "HTTP": {"PathPrefix": prefix}} for action, prefix in intention]
+            sources.append({**fields, "Permissions": permissions})
+        elif intention:
+            sources.append({**fields, "Action": intention})
+    return sources
+
+
+def compose_policy(name, policy):
+    """Return the fields of a `workload-policy` entry for a service."""
+    values = {
+        "source.service": policy.source and f"{policy.source.namespace}/{policy.source.name}",
+        "source.namespace": policy.namespace,
+        "request.path": policy.path,
+        "request.auth.principal": policy.issuer and f"{policy.issuer}/*",
+        "request.auth.claims[role]": policy.role,
+    }
+    rule = {"Conditions": [{"Key": key, "Values": [value]} for key, value in values.items() if value]}
+    return {"Selector": {"Services": [name]}, "Authorization": {"Action": policy.action, "Rules": [rule]}}
+
+
 class Changes:
     def __init__(self, cluster, random, program_port, authorizer_port):
         self._cluster, self._agent, self._random = cluster, cluster.agent, random
@@ -105,14 +132,7 @@ class Changes:
 
     def _write_intentions(self, world, name):
         sources = [{"Name": item, "Action": "deny", "Audit": True} for item in self._audited[name]]
-        for source, intention in world.services[name].intentions.items():
-            fields = {"Name": source.name, "Peer": source.peer}
-            fields |= {"Namespace": source.namespace} if source.namespace != "default" else {}
-            if isinstance(intention, tuple):
-                permissions = [{"Action": action, "HTTP": {"PathPrefix": prefix}} for action, prefix in intention]
-                sources.append({**fields, "Permissions": permissions})
-            elif intention:
-                sources.append({**fields, "Action": intention})
+        sources += compose_sources(world.services[name].intentions)
         self._store("service-intentions", name, sources, Sources=sources)
 
     def change_policy(self, world):
@@ -127,17 +147,8 @@ class Changes:
         return Change(text, lambda: self._write_policy(world, name, policy), () if widens else (name,))
 
     def _write_policy(self, world, name, policy):
-        values = {
-            "source.service": policy.source and f"{policy.source.namespace}/{policy.source.name}",
-            "source.namespace": policy.namespace,
-            "request.path": policy.path,
-            "request.auth.principal": policy.issuer and f"{policy.issuer}/*",
-            "request.auth.claims[role]": policy.role,
-        }
-        rule = {"Conditions": [{"Key": key, "Values": [value]} for key, value in values.items() if value]}
-        fields = {"Selector": {"Services": [name]}, "Authorization": {"Action": policy.action, "Rules": [rule]}}
         is_present = policy in world.services[name].policies
-        self._store("workload-policy", f"{name}-{POLICIES.index(policy)}", is_present, **fields)
+        self._store("workload-policy", f"{name}-{POLICIES.index(policy)}", is_present, **compose_policy(name, policy))
 
     def change_verification(self, world):
         service = world.services[name := self._pick(WITH_REQUESTS)]

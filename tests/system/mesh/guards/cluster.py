@@ -19,7 +19,7 @@ from tests.mesh.envoy.apps import HOST
 from tests.mesh.envoy.issuer import issuer
 from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
-from tests.system.mesh.guards.streams import FAILURES, Stream
+from tests.system.mesh.guards.streams import open_stream
 from tests.system.mesh.live.mesh import Mesh
 
 PROTOCOLS = {"db": "tcp", "api": "http", "feed": "grpc", "cache": "tcp"}
@@ -180,19 +180,9 @@ class Cluster(Mesh):
         """Return the stream if the program has responded, or else the reason. Callers without a sidecar speak TLS."""
         target = call.path + (f"?access_token={self._sign(call.query_token).split()[1]}" if call.query_token else "")
         headers = {"authorization": self._sign(call.header_token)} if call.header_token else {}
-        kind = "grpc" if PROTOCOLS[call.destination] == "grpc" else "websocket" if is_stream else "request"
         if context := self._contexts.get((call.source, call.alias)):
             name = f"{call.destination}.default.default.{PEER}.external.{self._domain}" if call.source.peer else ""
             connecting = asyncio.open_connection(HOST, self.ports[call.destination], ssl=context, server_hostname=name)
         else:
             connecting = asyncio.open_connection(HOST, self.ports[call.source.name, call.destination])
-        with contextlib.ExitStack() as stack:
-            try:
-                async with asyncio.timeout(30):
-                    stream = stack.enter_context(contextlib.closing(Stream(kind, *await connecting)))
-                    if not await stream.open(target, headers):
-                        return stream.outcome
-            except FAILURES as error:
-                return repr(error)
-            stack.pop_all()
-            return stream
+        return await open_stream(connecting, PROTOCOLS[call.destination], is_stream, target, headers)

@@ -119,3 +119,18 @@ class Stream:
         if self._task is not None:
             self._task.cancel()
         self._writer.transport.abort()
+
+
+async def open_stream(connecting, protocol, is_stream, target, headers):
+    """Return the stream if the program has responded, or else the reason."""
+    kind = "grpc" if protocol == "grpc" else "websocket" if is_stream else "request"
+    with contextlib.ExitStack() as stack:
+        try:
+            async with asyncio.timeout(30):
+                stream = stack.enter_context(contextlib.closing(Stream(kind, *await connecting)))
+                if not await stream.open(target, headers):
+                    return stream.outcome
+        except FAILURES as error:
+            return repr(error)
+        stack.pop_all()
+        return stream

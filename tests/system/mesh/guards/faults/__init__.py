@@ -1,0 +1,1 @@
+"""Denials hold, and allowed calls go on, while proxies cannot be updated."""
