@@ -51,8 +51,8 @@ def compose_sources(intentions):
     return sources
 
 
-def compose_policy(name, policy):
-    """Return the fields of a `workload-policy` entry for a service."""
+def compose_policy(name, policy, selector="Services"):
+    """Return the fields of a `workload-policy` entry for a service or a gateway."""
     values = {
         "source.service": policy.source and f"{policy.source.namespace}/{policy.source.name}",
         "source.namespace": policy.namespace,
@@ -61,7 +61,7 @@ def compose_policy(name, policy):
         "request.auth.claims[role]": policy.role,
     }
     rule = {"Conditions": [{"Key": key, "Values": [value]} for key, value in values.items() if value]}
-    return {"Selector": {"Services": [name]}, "Authorization": {"Action": policy.action, "Rules": [rule]}}
+    return {"Selector": {selector: [name]}, "Authorization": {"Action": policy.action, "Rules": [rule]}}
 
 
 class Changes:

@@ -13,6 +13,7 @@ import signal
 import ssl
 import subprocess
 import time
+import urllib.request
 import uuid
 
 from cryptography.hazmat.primitives import hashes, serialization
@@ -27,6 +28,7 @@ from tests.system.mesh.guards.faults.links import Link
 from tests.system.mesh.guards.faults.rules import (
     BUILT_IN,
     DIRECT,
+    ENVOYS,
     GATEWAY,
     GUARDS,
     LOCAL,
@@ -109,11 +111,24 @@ class Cluster:
                 self.write("service-intentions", name, sources, Sources=sources)
             for policy in new.policies ^ (old.policies if old else set()):
                 entry = f"{name}-{POLICIES.index(policy)}"
-                self.write("workload-policy", entry, policy in new.policies, **compose_policy(name, policy))
+                fields = compose_policy(name, policy, "Gateways" if name == GATEWAY else "Services")
+                self.write("workload-policy", entry, policy in new.policies, **fields)
 
     def is_critical(self, name):
         rows = self.request("GET", f"health/{'service' if name == GATEWAY else 'connect'}/{name}")
         return all(any(check["Status"] == "critical" for check in row["Checks"]) for row in rows)
+
+    def save_state(self, name):
+        """Write the checks, the statuses, and what the Envoys say about themselves to a new folder."""
+        (folder := self.folder / name).mkdir()
+        for proxy in ENVOYS:
+            for path in ("clusters", "stats", "config_dump"):
+                url = f"http://{HOST}:{_find_admin_port(proxy)}/{path}"
+                with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=5) as response:
+                    (folder / f"{proxy}-{path}").write_bytes(response.read())
+        for file, path in {"checks": "health/state/any", "statuses": "connect/proxies"}.items():
+            with contextlib.suppress(OSError):
+                (folder / file).write_bytes(self._choose_server().request("GET", f"/v1/{path}?pretty")[1])
 
     # Tokens
 
@@ -140,7 +155,10 @@ class Cluster:
     def offer_credential(self, name):
         """Write the file from which a proxy gets its token: by a login for a Pod."""
         if name in PODS:
-            parts = {"alg": "RS256", "typ": "JWT"}, {"sub": name, "iat": int(time.time()), "exp": int(time.time()) + 86400}
+            parts = (
+                {"alg": "RS256", "typ": "JWT"},
+                {"sub": name, "iat": int(time.time()), "exp": int(time.time()) + 86400},
+            )
             text = ".".join(_encode(json.dumps(part).encode()) for part in parts)
             text += "." + _encode(self._key.sign(text.encode(), padding.PKCS1v15(), hashes.SHA256()))
         else:
@@ -238,7 +256,7 @@ class Cluster:
             kind = self._gateway_kind.removesuffix("-gateway")
             own = [f"-gateway={kind}", f"-proxy-id={name}"] if name == GATEWAY else [f"-sidecar-for={name}"]
             words = ["connect", "envoy", *own, f"-token-file={file}", f"-grpc-addr={HOST}:{port}"]
-            words += [f"-http-addr={HOST}:{PORTS['http']}", f"-admin-bind={HOST}:{19100 + LOCAL.index(name)}"]
+            words += [f"-http-addr={HOST}:{PORTS['http']}", f"-admin-bind={HOST}:{_find_admin_port(name)}"]
         if name != BUILT_IN:
             words += ["--", "--concurrency", "1", "--disable-hot-restart"]
         with (self.folder / f"{name}.log").open("ab") as log:
@@ -276,6 +294,10 @@ class Cluster:
         else:
             connecting = asyncio.open_connection(HOST, self._ports[caller, name])
         return await open_stream(connecting, PROTOCOLS[name], is_stream, call.path, {})
+
+
+def _find_admin_port(name):
+    return 19000 + (*PODS, *LOCAL).index(name)
 
 
 def _encode(data):

@@ -25,6 +25,7 @@ from tests.system.mesh.guards.faults.cluster import Cluster
 from tests.system.mesh.guards.faults.expectations import CUT_OFF, HEALTHY, IMPAIRED, SLACK, Expectations
 from tests.system.mesh.guards.faults.faults import CLUSTER_FAULTS, PROXY_FAULTS, Effect, Faults
 from tests.system.mesh.guards.faults.rules import (
+    BUILT_IN,
     CALLERS,
     DIRECT,
     GATEWAY,
@@ -78,12 +79,16 @@ class Run:
     def __init__(self, cluster, expected):
         self.cluster, self.expected, self._random = cluster, expected, random.Random(SEED)
         self.held, self.problems, self.counts, self.slowest = {}, {}, Counter(), Counter()
-        self._round, self._passed_at, self._refused_at = 0, {}, {}
+        self._round, self._passed_at, self._refused_at, self._saved_at = 0, {}, {}, -math.inf
 
     def report(self, text, detail=""):
         if (key := f"round {self._round}: {text}") not in self.problems:
             self.problems[key] = f"{detail} [{'; '.join(map(str, self.expected.faults))}]"
             log("PROBLEM", key, self.problems[key])
+            if now() > self._saved_at + 20:
+                self._saved_at, name = now(), time.strftime("state-%H%M%S")
+                asyncio.get_running_loop().run_in_executor(None, self.cluster.save_state, name)
+        self.counts[key] += 1
 
     # Calls
 
@@ -264,7 +269,9 @@ class Run:
     def _check_states(self, states, asked_at, began):
         """Yield the proxies that are not yet shown as outdated, though they are."""
         for name in PROXIES:
-            if set(self.expected.list_effects(name)) - {Effect.DELAYED} and states.get(name, "current") == "current":
+            # The built-in proxy is up to date until its long poll ends, even if its token is gone by then.
+            harmless = {Effect.DELAYED, Effect.REFUSED} if name == BUILT_IN else {Effect.DELAYED}
+            if set(self.expected.list_effects(name)) - harmless and states.get(name, "current") == "current":
                 if states and asked_at > began + self.expected.find_detection_time(name):
                     self.report(f"{name} is shown as current")
                 yield f"the state of {name}"
