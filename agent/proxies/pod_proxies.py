@@ -210,6 +210,11 @@ class PodSnapshotSource:
         """See `SnapshotSource`."""
         return {pod.declared.label for pod in self._pods.values() if pod.undecided} - self._select_pods().keys()
 
+    @property
+    def refused(self) -> list[str]:
+        """The labels of the Pods whose tokens are gone, or may not write their services."""
+        return [pod.declared.label for pod in self._pods.values() if pod.is_refused]
+
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """See `SnapshotSource`. Each proxy is checked with its own token."""
         available = self._collect_snapshots()
@@ -280,3 +285,5 @@ class PodProxiesStream(DeltaXdsStream):
         """Resolve the Pods' tokens again."""
         await self._pods.recheck_tokens(self._xds_server.tokens)
         self.update_links()
+        if pod_proxies.NOTICES_HEADER in self._call.metadata and (refused := self._pods.refused):
+            self._call.send(pod_proxies.encode_refusals(refused))

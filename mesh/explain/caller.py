@@ -35,6 +35,7 @@ from model.namespaces import resolve, spelled
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, ServiceRef, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
+from model.structs.proxy_status import OUTDATED_CHECK
 
 
 def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -> CallPath:
@@ -135,6 +136,8 @@ class _ProxyCheck:
                 self._findings.fault(
                     "source-node-failed", f"The node {node}, where {self._call.source} runs, has failed"
                 )
+            elif check.check_id.startswith(OUTDATED_CHECK):  # It leads away only the callers of this proxy.
+                self._findings.warn("proxy-outdated", f"The caller's proxy is outdated: {describe_check(check)}")
             elif check.service_id == self._service.id:
                 self._findings.fault(
                     "source-proxy-failing",
@@ -146,7 +149,8 @@ class _ProxyCheck:
         if not self._findings.has_fault:
             report = find_report(self._service.id, node, self._reports, self._call, self._findings)
         if report is not None:
-            check_proxy(self._service, report.state, self._call.destination.name, now, self._findings)
+            is_gateway = self._service.kind != CONNECT_PROXY
+            check_proxy(self._service, report.state, self._call.destination.name, now, self._findings, is_gateway)
         nodes = (node,) if report is not None else ()
         redelivers = report is not None and report.state.redelivers
         if self._service.kind != CONNECT_PROXY:

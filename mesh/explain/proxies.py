@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
-from mesh.explain.findings import Findings
+from mesh.explain.findings import Findings, Level
 from mesh.extensions.plugins import MODULE_PROBLEM
 from mesh.naming import OUTBOUND_LISTENER, PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
@@ -27,19 +27,28 @@ def find_report(
         text = f"This token may not see the state of the proxy {proxy_id}: {reports.reason}"
         findings.hidden("not-visible", text)
         return None
-    if not isinstance(reports, Unknown):
-        own = [report for report in reports if (report.node, report.id) == (node, proxy_id)]
-        if own:  # A Pod's proxy may have been at several servers.
-            return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)))
+    if not isinstance(reports, Unknown) and (report := choose_report(proxy_id, node, reports)) is not None:
+        return report
     text = f"The agent of {node} does not report whether the proxy {proxy_id} is running and reaches its service"
     findings.hidden("proxy-unseen", text, **call.placeholders())
     return None
 
 
-def check_proxy(registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings) -> None:
-    """Report the problems of a proxy. `service` is the one whose calls are explained."""
+def choose_report(proxy_id: str, node: str, reports: Sequence[ProxyReport]) -> ProxyReport | None:
+    """Return the report on a proxy that counts: a Pod's proxy may have been at several servers."""
+    own = [report for report in reports if (report.node, report.id) == (node, proxy_id)]
+    return max(own, key=lambda report: (report.state.running, bool(report.state.sync_state)), default=None)
+
+
+def check_proxy(
+    registration: NodeService, state: ProxyState, service: str, now: float, findings: Findings, is_inbound: bool = True
+) -> None:
+    """Report the problems of a proxy. `service` is the one whose calls are explained.
+
+    `is_inbound` says whether they pass the proxy's rules and inbound ports, which those of its own service do not.
+    """
     proxy_id, service_id = registration.id, registration.proxy.destination_service_id or registration.id
-    check_sync(f"The proxy {proxy_id}", state, findings)
+    check_sync(f"The proxy {proxy_id}", state, findings, Level.FAULT if is_inbound else Level.WARNING)
     if not state.running:
         text = f"The proxy {proxy_id} is not connected to the agent{describe_reason(state)}"
         findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=registration.namespace)
@@ -75,13 +84,13 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
             findings.warn("proxy-problem", text)
 
 
-def check_sync(subject: str, state: ProxyState, findings: Findings) -> None:
+def check_sync(subject: str, state: ProxyState, findings: Findings, level: Level = Level.FAULT) -> None:
     """Report that a proxy or a gRPC program does not enforce today's rules."""
     if state.closed_ports:
         ports = ", ".join(map(str, state.closed_ports))
-        findings.fault("proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
+        findings.add(level, "proxy-closed", f"{subject} cannot get a denial, so it refuses all calls at port {ports}")
     if state.admits_denied:
-        findings.fault("proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
+        findings.add(level, "proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
     if state.running and state.sync_state == SyncState.BEHIND:
         findings.warn("proxy-outdated", f"{subject} is behind{describe_reason(state)}")
 
