@@ -87,12 +87,17 @@ def _change(world, guard, random):
 
 
 def choose_change(world, guard, random, wanted):
-    """Return a world with a "denial", a "grant" or "any" change for one guard; None if there is no such change."""
+    """Return a world with a "denial", a "direct denial", a "grant" or "any" change for one guard, or else None.
+
+    A direct denial is one that only the guard itself can enforce: its caller heeds neither checks nor intentions.
+    """
+    direct = GATEWAY if guard == GATEWAY else DIRECT
+    callers = {"denial": CALLERS, "direct denial": (direct,)}.get(wanted, ())
     for _ in range(200):
         after = _change(world, guard, random)
         if after == world:
             continue
-        if wanted == "denial" and any(call.source.name in CALLERS for call in list_revoked(world, after, guard)):
+        if any(call.source.name in callers for call in list_revoked(world, after, guard)):
             return after
         if wanted == "any" or (wanted == "grant" and not may_revoke(world, after, guard)):
             return after
@@ -100,10 +105,11 @@ def choose_change(world, guard, random, wanted):
 
 
 def choose_repair(world, guard, random):
-    """Return a world in which a guard that refuses most of its calls is more open; None for any other guard."""
+    """Return a world in which a guard that refuses most calls, or all direct ones, is more open; else None."""
     calls = [call for call in list_calls(CALLERS) if guard in list_guards(call)]
     refused = [call for call in calls if not admits(world, guard, call)]
-    if 2 * len(refused) <= len(calls):
+    has_direct = guard == GATEWAY or any(call.source.name == DIRECT and call not in refused for call in calls)
+    if has_direct and 2 * len(refused) <= len(calls):
         return None
     world = copy.deepcopy(world)
     if policies := world.services[guard].policies:

@@ -239,7 +239,8 @@ class Run:
         wanted = {guard: self._random.choice(("denial", "grant", "any", None)) for guard in GUARDS}
         for fault in faults:
             guards = [guard for guard in self._random.sample(GUARDS, len(GUARDS)) if guard in fault.effects]
-            wanted |= zip(guards, itertools.cycle(("denial", self._random.choice(("grant", None)))))
+            harmless = self._random.choice(("grant", None))
+            wanted |= zip(guards, itertools.cycle(("direct denial", harmless, "denial", harmless)))
         for guard, kind in wanted.items():
             await self.change(kind and self._choose(guard, kind))
         for name in self._random.sample(sorted(PROTOCOLS), 2):
