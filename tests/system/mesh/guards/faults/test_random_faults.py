@@ -247,9 +247,9 @@ class Run:
             await self._confirm_service(name)
 
     async def _watch(self, began, duration):
-        """Wait until the denials hold and the faults show, or until a deadline for that has passed."""
+        """Wait until the denials hold and the faults show, or until there is a problem."""
         longest = 3 * IMPAIRED + CUT_OFF + 2 * SLACK
-        count, seen = len(self.problems), None
+        count, seen, end = len(self.problems), None, began + duration
         while True:
             asked_at = now()
             result = await asyncio.to_thread(self.cluster.cli, "connect", "status", "-format=json")
@@ -259,8 +259,10 @@ class Run:
                 seen := [(row["Service"], row["State"], row["ClosedPorts"], row["IsDiverted"]) for row in rows]
             ):
                 log("   ", *(item for item in seen if item[1] != "current" or item[2] or item[3]))
-            awaited = [*self._check_states(states, asked_at, began), *await self._check_denials(states, asked_at)]
-            if now() > began + duration and (not awaited or len(self.problems) > count):
+            if awaited := list(self._check_states(states, asked_at, began)):
+                end = max(end, asked_at + min(duration, HEALTHY + 5))  # An agent may act only now.
+            awaited += await self._check_denials(states, asked_at)
+            if len(self.problems) > count or (now() > end and not awaited):
                 return
             if now() > began + duration + longest:
                 self.report(f"still waiting for {awaited}", result.stdout + result.stderr)
