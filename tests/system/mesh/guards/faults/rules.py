@@ -10,6 +10,9 @@ PROTOCOLS = {"db": "tcp", "api": "http", "cache": "tcp", "ledger": "tcp", "feed"
 GATEWAY, TRANSPARENT, BUILT_IN, DIRECT = "edge", "batch", "cache", "audit"
 """`DIRECT` has no proxy: it dials sidecars with its certificate, whatever their checks say."""
 CALLERS = ("shop", TRANSPARENT, GATEWAY, DIRECT)
+JOBS = tuple(f"job-{number}" for number in range(9))
+"""Callers that never call."""
+PATHS = ("/", "/admin")
 ROUTED = ("api", "feed")
 """The services behind the gateway."""
 GUARDS = (*PROTOCOLS, GATEWAY)
@@ -34,7 +37,7 @@ def first_world(default_allow):
 def list_calls(callers):
     return [
         Call(Source(caller), name, path)
-        for caller, name, path in itertools.product(callers, PROTOCOLS, ("/", "/admin"))
+        for caller, name, path in itertools.product(callers, PROTOCOLS, PATHS)
         if name in ROUTED or (path == "/" and caller != GATEWAY)
     ]
 
@@ -53,14 +56,15 @@ def allows(world, call):
 
 
 def list_revoked(before, after, guard):
-    calls = (call for call in list_calls((*CALLERS, "stranger")) if guard in list_guards(call))
+    calls = (call for call in list_calls(CALLERS) if guard in list_guards(call))
     return [call for call in calls if admits(before, guard, call) and not admits(after, guard, call)]
 
 
 def may_revoke(before, after, guard):
     """Return whether a change takes a right away, or might: see "Open connections" in the manual."""
     old, new = before.services[guard], after.services[guard]
-    if list_revoked(before, after, guard):
+    calls = (Call(Source(name), guard, path) for name in (*CALLERS, *JOBS, "stranger") for path in (*PATHS, "/other"))
+    if any(before.allows(call) and not after.allows(call) for call in calls):
         return True
     intentions = (*old.intentions.values(), *new.intentions.values())
     if not (old.policies or new.policies or any(isinstance(item, tuple) for item in intentions)):
@@ -81,7 +85,7 @@ def _change(world, guard, random):
         choices = [item for item in POLICIES if item in service.policies] * 9
         service.policies ^= {random.choice(choices + [item for item in POLICIES if guard in ROUTED or not item.path])}
     else:
-        source = Source(random.choice((*CALLERS, "*", f"job-{random.randrange(9)}")))
+        source = Source(random.choice((*CALLERS, "*", random.choice(JOBS))))
         service.intentions[source] = random.choice(("allow", "allow", "deny", None, *PERMISSIONS * (guard in ROUTED)))
     return world
 
