@@ -13,8 +13,8 @@ CONNECTION_MONITOR: Release = (1, 30)
 """From this release on, the overload manager sets the global limit of connections, instead of a runtime key."""
 NETWORK_NAMESPACES: Release = (1, 35)
 """The first release that can create sockets in another network namespace."""
-TOKEN_RENEWAL: Release = (1, 36)
-"""The oldest release in which `mesh.envoy.bootstrap.token_filter` was seen to work."""
+TOKEN_RENEWAL: Release = (1, 37)
+"""The first release that can write access logs at once, as `mesh.envoy.bootstrap.token_filter` needs."""
 RETIRED_CHAINS: Release = (1, 37)
 """The first release in which a filter can ask its caller to reconnect; see `mesh.envoy.retention`."""
 INTERNAL_RESETS: Release = (1, 40)

@@ -17,11 +17,18 @@ class TokenChannel(NamedTuple):
 
 # Lua's own `io` would open the pipe anew, in blocking mode. Other calls on the cluster have other credentials.
 # Waiting for trailers holds back no messages.
+# When Envoy stops, it closes the main thread's Lua state and then crashes on the filter of its xDS stream. By then its
+# workers have ended, so the finalizer of that state gives the access logs a moment, and exits.
 _SCRIPT = """
 local has_ffi, ffi = pcall(require, "ffi")
-if has_ffi then ffi.cdef("long pread(int, void *, size_t, long); long write(int, const void *, size_t);") end
+if has_ffi then
+  ffi.cdef("long pread(int, void *, size_t, long); long write(int, const void *, size_t);")
+  ffi.cdef("int usleep(unsigned); void _exit(int);")
+end
+local function exit() ffi.C.usleep(100000) ffi.C._exit(0) end
 function envoy_on_request(request)
   if not has_ffi or not request:headers():get(":path"):find("/envoy.service.discovery.", 1, true) then return end
+  exit_guard = exit_guard or ffi.gc(ffi.new("char[1]"), exit)
   request:streamInfo():dynamicMetadata():set("lictor", "is_xds", true)
   local buffer = ffi.new("char[?]", %(size)d)
   local length = tonumber(ffi.C.pread(%(token_file)d, buffer, %(size)d, 0))

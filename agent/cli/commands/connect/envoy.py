@@ -31,7 +31,7 @@ from agent.cli.commands.connect.gateway import (
 )
 from agent.cli.commands.connect.proxy import fetch_proxy, find_sidecar
 from agent.cli.commands.connect.service_token import find_token_source, is_stored_token, obtain_service_token
-from agent.cli.commands.connect.token_renewal import find_renewal, serve_renewal, with_renewal
+from agent.cli.commands.connect.token_renewal import find_renewal, flush_options, serve_renewal, with_renewal
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, default_values
 from agent.cli.output import fail
@@ -117,7 +117,7 @@ def _run_envoy(flags: Flags) -> NoReturn:
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)
-    words += drain_options(words)
+    words += drain_options(words) + flush_options(settings, words)
     if not _has_option(words, _LOG_OPTIONS):
         words += ["-l", "warning"]  # By default, Envoy logs everything it was compiled with.
         print(f"Starting Envoy for {settings.service}. Only its warnings are shown; `-- -l info` shows more.")

@@ -10,7 +10,7 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from agent.cli.errors import CommandError
@@ -29,6 +29,7 @@ SETTLING_TIME = 4.0
 """Seconds in which Envoy has reconnected with a new token. Refusals during this time may be about the old one."""
 QUIET_TIME = 15.0
 """Seconds without a refusal after which the command exits, and leaves the waiting to the shell."""
+_FLUSH_OPTION = "--file-flush-min-size-kb"
 _SHELL = "/bin/sh"
 _SCRIPT = 'while read -r refusal; do "$@" || sleep 10; done'
 
@@ -55,6 +56,12 @@ def with_renewal(settings: Bootstrap, words: list[str], service: str = "", names
         return settings._replace(token_channel=_start_shell(settings.token, words, service, namespace))
     except OSError as error:
         raise CommandError(f"Couldn't run {_SHELL}, which renews Envoy's token: {go_text(error)}") from None
+
+
+def flush_options(settings: Bootstrap, words: Sequence[str]) -> list[str]:
+    """Return the options with which Envoy writes its access logs at once: the token's filter skips the last flush."""
+    is_chosen = any(word.startswith(_FLUSH_OPTION) for word in words)
+    return [] if settings.token_channel is None or is_chosen else [_FLUSH_OPTION, "0"]
 
 
 def _start_shell(token: str, words: list[str], service: str, namespace: str) -> TokenChannel:

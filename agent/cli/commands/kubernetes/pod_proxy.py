@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.cli.commands.connect.envoy import check_version, exec_envoy, find_binary, with_traffic_key
 from agent.cli.commands.connect.envoy_hot_restart import drain_options
-from agent.cli.commands.connect.token_renewal import find_renewal, serve_renewal, with_renewal
+from agent.cli.commands.connect.token_renewal import find_renewal, flush_options, serve_renewal, with_renewal
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -85,7 +85,7 @@ def run(flags: Flags) -> int:
         bootstrap = compose_bootstrap(with_traffic_key(options))
     except BootstrapError as error:
         return fail(f"Error: the proxy's settings are invalid: {error}")
-    words = [*flags.arguments, *drain_options(flags.arguments)]
+    words = [*flags.arguments, *drain_options(flags.arguments), *flush_options(options, flags.arguments)]
     if "--disable-hot-restart" not in words:  # The replacement runs in another Pod.
         words.append("--disable-hot-restart")
     return exec_envoy(binary, json.dumps(bootstrap), words)

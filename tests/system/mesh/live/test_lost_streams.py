@@ -101,6 +101,23 @@ def test_envoy_gets_a_new_token_and_keeps_its_connections(
         until(lambda: not shell.is_running() or shell.status() == psutil.STATUS_ZOMBIE, ignore=(psutil.Error,))
 
 
+def test_an_envoy_that_can_renew_its_token_stops_cleanly_with_its_access_log_complete(
+    agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "access.log"), "TextFormat": "%BYTES_RECEIVED%"}
+    call(agent, "PUT", "config", {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
+    with Mesh(agent, tmp_path / "mesh") as mesh:
+        upstream = mesh.enter_context(calling_db(agent))
+        envoy = mesh.envoy("db", "-sidecar-for=db", *provide_token(agent, tmp_path, monkeypatch, "file"))
+        until(lambda: answers(upstream), logs=lambda: mesh.log("db"))
+        with socket.create_connection(("127.0.0.1", upstream), timeout=60) as connection:
+            connection.sendall(b"x" * 77)
+            assert connection.recv(100)
+            envoy.terminate()
+            assert envoy.wait(60) == 0, mesh.log("db")
+    assert "77" in (tmp_path / "access.log").read_text().split()
+
+
 @pytest.mark.parametrize("source", ["stored", "file"])
 def test_a_grpc_program_gets_a_new_token(
     agent: Agent, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, source: str
