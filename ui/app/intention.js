@@ -1,9 +1,15 @@
 // One intention: allow, deny, or permissions that judge each request, in the order in which they are looked at.
 
-import { call, follow } from "./api.js";
+import { call, follow, json } from "./api.js";
 import { el, link, notice } from "./dom.js";
 import { confirmChange, namesOf } from "./dryrun.js";
 import { DEFAULT, edited, enc, goOn, place, qualified, unqualified } from "./place.js";
+
+/** Deletes the intention at an exact URL. Without `unlock`, the denial that a deletion has written would stay. */
+export async function deleteIntention(url) {
+  const { Description: description } = await json("GET", url);
+  return call("DELETE", description?.startsWith("Locked out by a deletion.") ? `${url}&unlock` : url);
+}
 
 /** The page of an intention, whose ends are given as `qualified` writes them; its address is the one in Consul's UI. */
 export function pageOf(source, destination) {
@@ -233,7 +239,7 @@ export function intention(main, id, signal) {
     )
       return;
     try {
-      await call("DELETE", `${url}&unlock`);
+      await deleteIntention(url);
       goOn(signal, "intentions");
     } catch (error) {
       say(error.message, "bad");

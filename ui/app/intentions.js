@@ -3,7 +3,7 @@
 import { call, deniesByDefault, follow } from "./api.js";
 import { choice, count, el, link } from "./dom.js";
 import { confirmChange, namesOf } from "./dryrun.js";
-import { auditChoice, intention, pageOf } from "./intention.js";
+import { auditChoice, deleteIntention, intention, pageOf } from "./intention.js";
 import { listing } from "./listing.js";
 import { enc, go, place, qualified } from "./place.js";
 import { callsOf, poll } from "./stats.js";
@@ -215,7 +215,7 @@ export function intentions(main, [id], signal) {
       url = exact(from, to);
     const body = JSON.stringify({ Action: Action || undefined, Permissions, Description, Meta, Audit });
     if (!(await confirmChange({ DeleteIntentions: [namesOf(from, to)] }, "Delete", signal))) return undefined;
-    return call("DELETE", `${url}&unlock`).then(
+    return deleteIntention(url).then(
       () => offerUndo(`Deleted ${from} → ${to}.`, () => call("PUT", url, { body })),
       fail,
     );

@@ -39,7 +39,10 @@ def operator(flags: Flags) -> int:
 def _store(flags: Flags) -> int:
     """Store a token for this user's later commands, if the agent accepts it."""
     limit_arguments(flags, prefix="-store reads the token from standard input. ")
-    secret = (getpass.getpass("Token: ") if sys.stdin.isatty() else sys.stdin.readline(100)).strip()
+    try:
+        secret = (getpass.getpass("Token: ") if sys.stdin.isatty() else sys.stdin.readline(100)).strip()
+    except UnicodeDecodeError:
+        secret = ""
     if not UUID.fullmatch(secret):
         raise CommandError("That is not a token. `lictor cluster operator NAME` on a server prints one")
     api = create_client(flags).with_token(secret)

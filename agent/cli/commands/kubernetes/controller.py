@@ -112,7 +112,10 @@ def inject(flags: Flags) -> int:
     if not flags["servers"]:
         return fail("-servers is required: the address at which Pods reach the servers")
     injection = _create_injection(flags, _read_file(flags["ca-file"]) if flags["ca-file"] else "")
-    texts = [sys.stdin.read() if name == "-" else _read_file(name) for name in flags["f"]]
+    try:
+        texts = [sys.stdin.read() if name == "-" else _read_file(name) for name in flags["f"]]
+    except UnicodeDecodeError:
+        return fail("Error: the standard input is not UTF-8")
     try:
         documents, notes = inject_documents(texts, injection)
     except InjectError as error:
