@@ -32,6 +32,8 @@ class BuiltInLink:
         self.timer: asyncio.TimerHandle | None = None
         self._acknowledged: Snapshot | None = None
         self._has_newest = False
+        self._noted_version = -1
+        """That of the handle, to which `_has_newest` refers."""
         self._progress, self._answers = Progress(), 0
         self._version = ""
         self._closed: Mapping[str, int] = {}
@@ -47,14 +49,16 @@ class BuiltInLink:
         self._answers += version != self._version
         self._version, self._closed_ports = version, closed_ports
 
-    def note_snapshot(self, snapshot: Snapshot, is_acknowledged: bool) -> None:
-        """Note the newest snapshot, and whether the proxy's request shows that it has that."""
-        self._has_newest = is_acknowledged
+    def note_snapshot(self, snapshot: Snapshot, version: int, is_acknowledged: bool) -> None:
+        """Note the snapshot at a version of the handle, and whether the proxy's request shows that it has that."""
+        self._has_newest, self._noted_version = is_acknowledged, version
         if is_acknowledged:
             self._acknowledged = snapshot
 
     def observe(self, now: float) -> Observation:
-        return self._progress.observe(observe_snapshot(self.handle, now), self._has_newest, self._answers, now)
+        # Only a waiting request learns of changes.
+        is_delivered = self.requests > 0 and self._has_newest and self._noted_version == self.handle.version
+        return self._progress.observe(observe_snapshot(self.handle, now), is_delivered, self._answers, now)
 
     def list_rules(self) -> ListenerRules | None:
         if self._acknowledged is None:

@@ -243,7 +243,7 @@ async def _next_snapshot(
                     snapshot = deny_all_callers(snapshot)
                 digest = hashlib.sha256(msgspec.json.encode(snapshot)).hexdigest()[:16]
                 body = msgspec.json.encode(shown(snapshot, digest))
-                link.note_snapshot(snapshot, digest == request.param("hash"))
+                link.note_snapshot(snapshot, version, digest == request.param("hash"))
                 if digest != request.param("hash"):
                     break
             if link.list_ports_to_close() != closed_ports:

@@ -91,7 +91,7 @@ class Datacenter(ExitStack):
                 agent, flags = self.server, ["-node-name=k1", "-proxy-id=pod-sidecar-proxy"]
             flags.append(f"-token={self.tokens[name]['SecretID']}")
             if name == "built-in":
-                self.enter_context(agent.running("connect", "proxy", *flags))
+                self.built_in = self.enter_context(agent.running("connect", "proxy", *flags))
                 continue
             own_port = agent.ports["grpc"]
             agent.ports["grpc"] = dict(grpc_ports).get(name, own_port)
@@ -285,6 +285,10 @@ def test_waiting_ends_only_once_every_proxy_has_the_change(datacenter):
         envoy.send_signal(signal.SIGCONT)
     assert datacenter.status("-wait").returncode == 0 and datacenter.list_passing() == {"pod"}
     assert "has no proxy" in datacenter.status("-wait", "-service=typo").stderr
+
+    datacenter.built_in.kill()  # For its agent, that is like a lost connection.
+    datacenter.allow("built-in", "till")
+    assert datacenter.status("-wait", "-service=built-in", "-timeout=3s").returncode == 1
 
 
 def test_a_rejection_shows_with_the_port_that_it_closes(datacenter):
