@@ -85,7 +85,11 @@ class ProxyWatch:
         await self._follow_unheard(proxies)
         for item in proxies:
             is_decided = item.reporter is not None or item.status.is_diverted  # Silence takes no check away.
-            if item.registration is not None and is_decided and item.status.is_diverted != self._has_check(item):
+            if (
+                item.registration is not None
+                and is_decided
+                and item.status.is_diverted != view.has_outdated_check(item)
+            ):
                 await self._write_check(item, item.registration)
             if slices.is_over:
                 await slices.pause()
@@ -167,12 +171,6 @@ class ProxyWatch:
                 await slices.pause()
 
     # Checks
-
-    def _has_check(self, item: ListedProxy) -> bool:
-        node, _, namespace = item.key
-        return (
-            self._context.fsm.store.catalog.within(namespace).check(node, OUTDATED_CHECK + item.status.id) is not None
-        )
 
     async def _write_check(self, item: ListedProxy, proxy: NodeService) -> None:
         """Add or remove a proxy's critical check. Its agent does that too, but the token for that may be gone."""

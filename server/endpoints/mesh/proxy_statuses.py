@@ -21,6 +21,7 @@ from model.structs.proxy_status import (
     CLIENT_REPORT_INTERVAL,
     MAX_REASON,
     MAX_ROWS,
+    OUTDATED_CHECK,
     SERVER_REPORT_INTERVAL,
     ProxyStatus,
     ProxyStatusAnswer,
@@ -91,7 +92,8 @@ async def list_statuses(context: Context, args: ProxyStatusQuery) -> ProxyStatus
         for name in {service.name for service in services} or ("",):
             context.proxy_statuses.want_index(name, index)
     rows, total, is_filtered, shown = [], 0, False, context.fsm.store.namespaces.shown
-    async for item in StatusView(context).iter_proxies(namespace, services):
+    view = StatusView(context)
+    async for item in view.iter_proxies(namespace, services):
         status, own = item.status, authz.within(item.key[2])
         if not (own.service_read(status.service) and own.node_read(status.node)):
             is_filtered = True
@@ -100,6 +102,9 @@ async def list_statuses(context: Context, args: ProxyStatusQuery) -> ProxyStatus
         if status.state == SyncState.CURRENT and status.index < index:
             reason, now = "it has not confirmed the change yet", GoTime.from_unix(time.time())
             status = replace(status, state=SyncState.BEHIND.value, reason=reason, since=now)
+        if index and status.state == SyncState.CURRENT and view.has_outdated_check(item):
+            reason = "its critical check has not been removed yet"
+            status = replace(status, state=SyncState.BEHIND.value, reason=reason, is_diverted=True)
         if status.state == SyncState.REJECTING and not own.allowed("service", "write", status.service):
             status = replace(status, reason="the reason needs service:write")  # It may quote the configuration.
         if not args.only_outdated or status.state != SyncState.CURRENT:
@@ -139,6 +144,11 @@ class StatusView:
         """Return whether a node has an agent that has not failed."""
         check = self._catalog.check(node, SERF_HEALTH)
         return check is not None and check.status != CRITICAL
+
+    def has_outdated_check(self, item: ListedProxy) -> bool:
+        """Return whether the catalog has the critical check that leads callers away from a proxy."""
+        node, _, namespace = item.key
+        return self._catalog.within(namespace).check(node, OUTDATED_CHECK + item.status.id) is not None
 
     def is_obsolete(self, key: ProxyKey, proxy_id: str) -> bool:
         """Return whether a proxy that has left one agent is connected to another, or is not in the catalog."""

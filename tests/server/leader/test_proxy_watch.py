@@ -130,6 +130,15 @@ async def test_the_proxies_of_a_service_include_its_terminating_gateways(leader)
     assert [row.id for row in await leader.list(service="web")] == ["web-1"]
 
 
+async def test_a_proxy_is_not_confirmed_while_its_critical_check_remains(leader):
+    await leader.report("s1", {"state": "disconnected", "is_diverted": True})
+    await leader.look()
+    await leader.report("s1", {"state": "current", "index": 1 << 40})
+    assert [(row.state, row.is_diverted) for row in await leader.list(confirm=True)] == [("behind", True)]
+    await leader.look()
+    assert [row.state for row in await leader.list(confirm=True)] == ["current"]
+
+
 async def test_an_agent_has_room_for_all_registered_proxies_and_few_others(leader, monkeypatch):
     monkeypatch.setattr("server.endpoints.mesh.proxy_statuses.MAX_UNREGISTERED", 1)
     rows = [{"id": name, "state": "behind"} for name in ("web-1", "gone-1", "gone-2")]

@@ -39,17 +39,21 @@ def run(flags: Flags) -> int:
 
 def _wait(api: ApiClient, flags: Flags, params: dict[str, Any]) -> int:
     deadline, index = time.monotonic() + flags["timeout"] / SECOND, 0
+    was_diverted = has_response = False
     while True:
         try:
             listing = _fetch(api, params | {"outdated": True, "confirm": True, "min-index": index or ""})
         except ApiError as error:  # The leader may change meanwhile.
-            if not index or error.status not in (0, 429, 500, 503) or time.monotonic() > deadline:
+            if not has_response or error.status not in (0, 429, 500, 503) or time.monotonic() > deadline:
                 raise
             time.sleep(POLL_INTERVAL)
             continue
-        index = listing["Index"]
+        index, has_response = listing["Index"], True
         awaited = [row for row in listing["Proxies"] if not (flags["skip-disconnected"] and _is_absent(row))]
-        if not awaited or time.monotonic() > deadline:
+        was_diverted |= any(row["IsDiverted"] for row in awaited)
+        if was_diverted and not awaited and time.monotonic() < deadline:  # Its callers must learn that it is back.
+            index, was_diverted = 0, False
+        elif not awaited or time.monotonic() > deadline:
             break
         time.sleep(POLL_INTERVAL)
     if flags["format"] == "json":
