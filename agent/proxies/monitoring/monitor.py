@@ -114,7 +114,8 @@ class ProxyMonitor:
         if record is None:
             record = ProxyRecord(client, label, subject, plane, asyncio.get_running_loop().time())
             for other in self._by_address.get(_list_addresses(record)[0], ()):  # Its snapshot may be as old.
-                record.closed = other.closed or record.closed
+                if other.closed and not other.is_obsolete:
+                    record.closed = other.closed
             self._insert(record)
         self.set_subject(record, subject)
         record.key, record.plane = key, plane
@@ -253,6 +254,9 @@ class ProxyMonitor:
         observation = record.observe(now)
         if observation is UP_TO_DATE and record not in self._watched:
             return
+        if not record.links and not record.is_obsolete and self._has_successor(record):
+            record.is_obsolete = True
+            self.changes.advance()
         if self._is_over(record, now):
             self._remove(record)
             return
@@ -270,7 +274,8 @@ class ProxyMonitor:
         has_index = is_awaited and is_current and not any(map(self.snapshots.is_busy, handles))
         if record.describe(observation, action, has_index, now):
             self.changes.advance()
-            _log_change(record, earlier)
+            if not record.is_obsolete:
+                _log_change(record, earlier)
         if record.closed is not closed:
             self.note_new_rules(record)
         if not record.subject.node:
@@ -280,13 +285,16 @@ class ProxyMonitor:
         else:
             self._watched[record] = None
 
+    def _has_successor(self, record: ProxyRecord) -> bool:
+        """Return whether another client is served for the same registration, as after a new login."""
+        others = self._by_address[_list_addresses(record)[0]]
+        return any(other.links and other.status.state not in ("", SyncState.DISCONNECTED) for other in others)
+
     def _is_over(self, record: ProxyRecord, now: float) -> bool:
         """Return whether a proxy has a successor, or is gone with its registration. The leader knows about Pods."""
         if record.links or record.is_refused(now):
             return False
         if record.is_obsolete:
-            return True
-        if any(other.links and other.key is not None for other in self._by_address[_list_addresses(record)[0]]):
             return True
         is_registered = record.subject.node or service_key(record.subject.service) in self._local.registered
         return not is_registered and now > record.seen_at + REFUSAL_MEMORY

@@ -210,6 +210,22 @@ def test_a_proxy_whose_token_has_lost_its_right_closes_at_a_denial_and_not_befor
     datacenter.until(lambda: datacenter.list_passing() == datacenter.list_healthy() == set(PLANES))
 
 
+def test_the_rules_that_a_proxy_had_with_an_earlier_token_no_longer_count(datacenter):
+    datacenter.start("tcp")
+    mesh = datacenter.meshes[datacenter.client]
+    datacenter.delete_token("tcp")
+    datacenter.until(lambda: "ACL not found" in datacenter.list_fields("Reason")["tcp"][0])
+    time.sleep(2 * REFERENCE_DELAY)  # Its rules are being compared by then.
+    mesh.envoys["tcp"].kill()
+    mesh.envoy("tcp", "-sidecar-for=tcp", f"-token={ROOT}")
+    datacenter.allow("tcp")
+    assert datacenter.status("-wait").returncode == 0
+    time.sleep(2 * GRACE_PERIOD + 3)
+    mesh.envoys["tcp"].kill()
+    datacenter.until(lambda: datacenter.list_fields("State") == {"tcp": ("disconnected",)})
+    assert datacenter.list_fields("AdmitsDenied", "IsDiverted") == {"tcp": (False, False)}
+
+
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
     relays = {"tcp": Relay(datacenter.client.ports["grpc"]), "pod": Relay(datacenter.server.ports["grpc"])}
     datacenter.start("tcp", "pod", "http", grpc_ports={name: relay.port for name, relay in relays.items()})
