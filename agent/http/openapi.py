@@ -110,9 +110,10 @@ def _tag(handler: Handler) -> str:
 
 
 def _tags() -> dict[str, str]:
-    """Return each tag, with the first line of its module's docstring."""
+    """Return each tag, with the first line of the docstring of its first module by name."""
     modules = {inspect.getmodule(handler) for entry in ROUTES.routes() for handler in entry.handlers.values()}
-    return {TAGS[module.__name__]: (module.__doc__ or "").partition("\n")[0] for module in modules if module}
+    last_first = sorted(filter(None, modules), key=lambda module: module.__name__, reverse=True)
+    return {TAGS[module.__name__]: (module.__doc__ or "").partition("\n")[0] for module in last_first}
 
 
 def _operation(method: str, path: str, handler: Handler, operation: Operation, schemas: Schemas) -> dict[str, Any]:
