@@ -9,7 +9,7 @@ from mesh.envoy.system_roots import CERTIFICATE
 from mesh.naming import LOCAL_GATEWAY_STATS, PASSTHROUGH_CLUSTER, POD_ADDRESS_STATS, outbound_stats, owned_name
 from mesh.policies.authorization import Authorization
 from mesh.policies.revocation import describe_issuer, may_revoke
-from mesh.requests import Part, RequestMatch, Route
+from mesh.requests import Normalization, Part, RequestMatch, Route
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy, UdpTunnel
 
@@ -60,6 +60,10 @@ class Admission(Part, frozen=True):
     """The table that has its rules for requests, without the prefix of an owner."""
     relayed_names: tuple[str, ...] = ()
     """See `FilterChain`."""
+    applies_rules: bool = False
+    """Whether it has the filters for the rules in its table. An ingress gateway has them only while it has policies."""
+    normalization: Normalization = Normalization()
+    """What happens to a request before those rules see it."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -181,6 +185,8 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
             fallbacks=fallbacks,
             route_table=table.name,
             relayed_names=chain.relayed_names,
+            applies_rules=proxy.authorized or proxy.tokens,
+            normalization=proxy.normalization,
         )
     if isinstance(proxy, UdpTunnel):
         guards.append(f"failing {proxy.is_failing}")

@@ -69,9 +69,11 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     tables, kept, chains = _describe_tables(rejected.layout), dict(list_chains(rejected)), []
     for chain, admission in accepted.layout.chains:
         if (table := tables.get(admission.route_table)) is not None:
+            if _may_bypass_paths(admission, rejected.layout):
+                return None
             admission = msgspec.structs.replace(
                 admission,
-                authorization=table.authorization,
+                authorization=table.authorization if admission.applies_rules else None,
                 routes=table.routes,
                 destinations=table.destinations,
                 guards=tuple(guard for guard in admission.guards if guard in table.guards),
@@ -87,6 +89,17 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     state = ListenerState(layout, accepted.body, retired=retired)
     _, has_revoked = find_allowed(list_chains(state), rejected.layout)
     return None if has_revoked else _with_epochs(state, kept, rejected, epoch)
+
+
+def _may_bypass_paths(earlier: Admission, layout: ListenerLayout) -> bool:
+    """Return whether the rules about paths in a layout expect another normalization than an earlier chain has."""
+    return any(
+        later.authorization is not None
+        and later.authorization.matches_paths
+        and later.normalization != earlier.normalization
+        for _, later in layout.chains
+        if later.route_table == earlier.route_table
+    )
 
 
 class _TableRules(NamedTuple):

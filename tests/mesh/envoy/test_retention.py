@@ -352,6 +352,29 @@ async def test_withdrawing_a_grant_that_envoy_has_rejected_closes_nothing(reconn
     assert not envoy.delta.problems and envoy.chains() == before
 
 
+async def test_a_rejected_listener_gets_no_substitute_that_would_let_other_spellings_of_a_path_pass():
+    async def deny_path(*paths):
+        permissions = [*({"Action": "deny", "HTTP": {"PathPrefix": x}} for x in paths)]
+        permissions.append({"Action": "allow", "HTTP": {"PathPrefix": "/"}})
+        await envoy.update(
+            Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Permissions": permissions}]
+        )
+        await envoy.update()
+
+    envoy = await start("http", rejected_text=b"StdoutAccessLog")
+    await envoy.update(**LOGS)
+    await deny_path("/admin")
+    assert not envoy.chains("public")
+
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    await envoy.update()
+    await envoy.update(**LOGS)
+    await deny_path("/admin", "/debug")  # This listener normalizes paths already.
+    assert envoy.delta.problems and envoy.chains("public")
+    await envoy.allow("shop")
+    assert envoy.delta.problems and envoy.chains("public")
+
+
 @pytest.mark.parametrize("is_shared", [False, True])
 @pytest.mark.parametrize("correction", ["on the host", "of the entry", "with a denial"])
 async def test_a_correction_keeps_the_connections_of_a_substitute_while_they_are_allowed(correction, is_shared):

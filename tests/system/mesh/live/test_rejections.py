@@ -17,6 +17,8 @@ from tests.support.mesh import Mesh, ask
 from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
 from tests.system.drop_in.web_server import serve
+from tests.system.mesh.guards.changes import compose_policy
+from tests.system.mesh.guards.model import Policy
 
 TCP_PROXY = "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy"
 
@@ -273,6 +275,25 @@ def test_a_large_rejected_listener_outlives_a_restart_and_a_grant_but_not_an_uns
     finally:
         envoy.send_signal(signal.SIGCONT)
     until(lambda: shop.keeps("audit", False))  # No other way ends the streams of `till`.
+
+
+def test_the_first_policy_of_an_ingress_gateway_holds_although_its_listener_is_rejected(agent, mesh, tmp_path):
+    """The earlier listener has no filter that would apply the rules in the new routes."""
+    shop = Shop(agent, mesh, "http")
+    shop.allow("edge")
+    shop.ports["edge"] = port = free_ports(1)[0]
+    listener = {"Port": port, "Protocol": "http", "Services": [{"Name": "stock", "Hosts": ["*"]}]}
+    shop.write("ingress-gateway", "edge", Listeners=[listener])
+    gateway = {"Name": "edge", "Kind": "ingress-gateway", "Address": "127.0.0.1", "Port": free_ports(1)[0]}
+    agent.json("PUT", "/v1/agent/service/register", gateway)
+    mesh.envoy("edge", "-proxy-id=edge", "-gateway=ingress")
+    until(lambda: shop.passes("edge"))
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    until(lambda: "calls.log" in json.dumps(agent.json("GET", "/v1/agent/connect/proxy-status/edge")))
+    assert shop.keeps("edge", True)
+
+    shop.write("workload-policy", "closed", **compose_policy("edge", Policy("deny", path="/"), "Gateways"))
+    until(lambda: shop.keeps("edge", False))
 
 
 def test_check_names_the_rejection_of_a_gateway(agent, mesh, tmp_path):
