@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -24,6 +25,9 @@ CREATOR = "k8s-cluster"
 REFRESH_INTERVAL = 60.0
 RETRY_INTERVAL = 2.0
 """Seconds for which a refusal is repeated without asking the servers again."""
+STEP_TIME = 5.0
+"""Seconds for which a step of a move stays in force at least, so that all proxies get it before the next."""
+STEP_POLL_INTERVAL = 0.5
 _CONTENTS = (
     *(f"/v1/config/{kind}" for kind in EntryKind if kind not in (*SHARED_KINDS, EntryKind.BOUND_API_GATEWAY)),
     "/v1/catalog/services",
@@ -76,6 +80,10 @@ class NamespaceKeeper:
         self._is_in_use = False
         self.changed = Signal[()]()
         """Emitted when a move takes a step, when `is_in_use` becomes true, and when a namespace has been lost."""
+        self.has_joining_pods: Callable[[str], bool] = lambda name: False
+        """Returns whether Pods of a Kubernetes namespace are waiting for their proxies to get calls under new names."""
+        self._held_until: dict[str, float] = {}
+        """By Kubernetes namespace, when its move may take the next step."""
         self._queue = context.reconciler.add("moving the namespace", self._follow_label)
         self._queue.watch(self._namespaces, self._namespace_changed)
         context.reconciler.add_singleton(
@@ -108,6 +116,9 @@ class NamespaceKeeper:
 
     def _set_step(self, name: str, step: str) -> None:
         self.map.set_step(name, step)
+        self._held_until[name] = time.monotonic() + STEP_TIME
+        if not step:
+            del self._held_until[name]
         self.changed.emit()
 
     async def refresh(self) -> None:
@@ -179,10 +190,23 @@ class NamespaceKeeper:
             await self.warn(name, f"{MOVE}={step}: {reason}")
             self._queue.add_after(name, REFRESH_INTERVAL)
             return
-        if step != self.map.steps.get(name, ""):
-            log.info("moving a namespace: name=%s step=%s", name, step or "none")
-            self._set_step(name, step)
+        next_step = self._choose_step(name, step)
+        if next_step != self.map.steps.get(name, ""):
+            log.info("moving a namespace: name=%s step=%s", name, next_step or "none")
+            self._set_step(name, next_step)
+        if next_step != step:
+            self._queue.add_after(name, STEP_POLL_INTERVAL)
         self._update_use()
+
+    def _choose_step(self, name: str, wanted: str) -> str:
+        """Return the step that can be in force now. A move skips none, and leads no address to unprepared Pods."""
+        current = self.map.steps.get(name, "")
+        if not (current and wanted) or current == wanted or self.map.mirroring.is_enabled:
+            return wanted
+        if time.monotonic() < self._held_until[name] or self.has_joining_pods(name):
+            return current
+        position = STEPS.index(current)
+        return STEPS[position + 1 if STEPS.index(wanted) > position else position - 1]
 
     async def warn(self, name: str, text: str) -> None:
         """Record an event about the move of a Kubernetes namespace."""

@@ -59,6 +59,10 @@ class JoinTracker:
         """The services that Pods are joining."""
         return self._joins.keys()
 
+    def has_pods_in(self, namespace: str) -> bool:
+        """Return whether a Pod of a Kubernetes namespace is joining some service."""
+        return any(pod[0] == namespace for joins in self._joins.values() for pod in joins)
+
     def list_prepared(self, pod: Key) -> list[ServiceKey]:
         """Return the services that a Pod is joining, and for which its proxy is prepared."""
         return [service for service, joins in self._joins.items() if pod in joins and joins[pod].is_prepared]

@@ -67,6 +67,7 @@ class PodSync:
         self._handovers: dict[Key, tuple[str, MembershipTransition]] = {}
         """With the UID of the Pod."""
         self._joins = JoinTracker(context)
+        keeper.has_joining_pods = self._joins.has_pods_in
         self.problems: dict[Key, str] = {}
         """The Pods that were refused a service, which may be allowed once others have changed."""
         self.registering = Signal[Pod, Registrations]()

@@ -15,13 +15,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import Agents, ApiConfig, parse_address
+from kubernetes_controller import namespace_keeper
 from kubernetes_controller.annotation_names import STATUS
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod
 from kubernetes_controller.namespace_keeper import list_namespaces
 from kubernetes_controller.namespaces import MOVE, Mirroring, can_default_to_mirroring
 from kubernetes_controller.pods.identities import ServiceGrant, binding_rule
 from kubernetes_controller.pods.tokens import PodTokens
-from kubernetes_controller.services import memberships
+from kubernetes_controller.services import joins, memberships
 from mesh.identity.agent_ca import create_authority
 from tests.kubernetes_controller.services.cluster import Cluster
 from tests.support.process import Agent, denying
@@ -101,6 +102,7 @@ async def test_a_label_moves_a_namespace_with_the_tokens_of_its_running_pods(
 ) -> None:
     for name in ("JOIN_TIMEOUT", "OVERLAP", "DRAIN"):
         monkeypatch.setattr(memberships, name, 0.0)
+    monkeypatch.setattr(namespace_keeper, "STEP_TIME", 0.0)
     async with servers(tmp_path) as (agent, client):
         # Logins as an earlier release left them. The second one claims to be the first one's Pod.
         key = ec.generate_private_key(ec.SECP256R1())
@@ -164,6 +166,31 @@ async def test_a_label_moves_a_namespace_with_the_tokens_of_its_running_pods(
             await cluster.settle()
             assert "default/b-default" in proxies(agent) and "team/b-default" not in proxies(agent)
             assert "belongs to others" in json.dumps(cluster.events)
+
+
+async def test_a_move_waits_for_the_proxies_of_its_pods_and_skips_no_step(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(namespace_keeper, "STEP_TIME", 0.0)
+    monkeypatch.setattr(namespace_keeper, "STEP_POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(joins, "WARM_UP", 600.0)
+    async with servers(tmp_path) as (_, client):
+        cluster, steps = Cluster(client, "k"), []
+        cluster.add_service("prod/web", "10.96.0.1", app="web")
+        cluster.add_pod("prod/a", "web", app="web")  # Its proxy never connects.
+
+        def note_step() -> None:
+            steps.append(cluster.keeper.map.steps.get("prod"))
+
+        async with cluster.controller(), cluster.keeper.changed.subscribe(note_step):
+            await cluster.settle()
+            for step in ("prepare", "finish"):
+                cluster.label("prod", {MOVE: step})
+                await cluster.settle()
+            await asyncio.sleep(0.2)
+            assert steps[-1] == "prepare" and "switch" not in steps
+            cluster.delete(cluster.informers.pods, "prod/a")
+            await until_async(lambda: steps[-2:] == ["switch", "finish"])
 
 
 def test_a_new_installation_mirrors_unless_it_finds_pods_with_other_names() -> None:
