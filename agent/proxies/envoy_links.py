@@ -177,9 +177,9 @@ class EnvoyLinks:
             link.proxy, link.record.key = link.proxy._replace(refusal=reason), None
 
     def note_answer(self) -> None:
-        """Note that Envoy has answered for its listeners."""
+        """Note that Envoy has presented its listeners, or answered for them."""
         for link in self._links.values():
-            self._monitor.note_new_rules(link.record)
+            self._monitor.note_answer(link.record)
 
     def note_rejection(self) -> None:
         """Note that Envoy has rejected something."""

@@ -119,8 +119,8 @@ class ProxyMonitor:
             self._insert(record)
         self.set_subject(record, subject)
         record.key, record.plane = key, plane
-        self._note_return(record)
         record.attach(link)
+        self._note_return(record)
         self.watch(record)
         return record
 
@@ -131,16 +131,15 @@ class ProxyMonitor:
 
     def note_refusal(self, record: ProxyRecord, reason: str, closed_ports: Collection[int] = ()) -> None:
         """Note a refused request of a proxy that gets no link for it, and the ports that the proxy has closed."""
-        record.refusal, record.seen_at = (
-            Observation(Standing.REFUSED, Delivery.ACKNOWLEDGED, reason),
-            asyncio.get_running_loop().time(),
-        )
+        record.refusal = Observation(Standing.REFUSED, Delivery.ACKNOWLEDGED, reason)
+        record.seen_at = asyncio.get_running_loop().time()
         record.held = {name: layout for name, layout in record.held.items() if layout.port not in closed_ports}
         self._note_return(record)
         self.watch(record)
 
     def _note_return(self, record: ProxyRecord) -> None:
-        if record.is_obsolete:
+        """Report a record again, unless what it says may be about rules that its proxy no longer has."""
+        if record.is_obsolete and not record.is_in_review:
             record.is_obsolete = False
             self.changes.advance()
 
@@ -156,6 +155,13 @@ class ProxyMonitor:
         """Look at a record soon."""
         self._watched[record] = None
         self._has_work.set()
+        self.note_new_rules(record)
+
+    def note_answer(self, record: ProxyRecord) -> None:
+        """Note that a proxy has said which rules it has. Call this before it is sent anything else."""
+        if record.is_in_review:
+            record.read_rules()
+            self._note_return(record)
         self.note_new_rules(record)
 
     def note_new_rules(self, record: ProxyRecord) -> None:
@@ -254,7 +260,9 @@ class ProxyMonitor:
         observation = record.observe(now)
         if observation is UP_TO_DATE and record not in self._watched:
             return
-        if not record.links and not record.is_obsolete and self._has_successor(record):
+        if record.links:
+            self._note_return(record)
+        elif not record.is_obsolete and self._has_successor(record):
             record.is_obsolete = True
             self.changes.advance()
         if self._is_over(record, now):
@@ -291,7 +299,10 @@ class ProxyMonitor:
         return any(other.links and other.status.state not in ("", SyncState.DISCONNECTED) for other in others)
 
     def _is_over(self, record: ProxyRecord, now: float) -> bool:
-        """Return whether a proxy has a successor, or is gone with its registration. The leader knows about Pods."""
+        """Return whether a record can go: its proxy no longer connects, and it is obsolete or has no registration.
+
+        Only the leader knows whether a proxy of another node is still registered; see `forget`.
+        """
         if record.links or record.is_refused(now):
             return False
         if record.is_obsolete:

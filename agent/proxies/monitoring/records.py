@@ -32,7 +32,7 @@ class ProxyRecord:
     __slots__ = (
         *("awaited_index", "client", "closed", "excess_since", "held", "key", "label", "last_results", "links"),
         *("plane", "reference", "refusal", "seen_at", "status", "subject", "unsure_since", "under_way_since"),
-        *("catalog_entry", "is_obsolete"),
+        *("catalog_entry", "is_obsolete", "is_in_review"),
     )
 
     def __init__(self, client: str, label: str, subject: Subject, plane: DataPlane, now: float) -> None:
@@ -52,6 +52,8 @@ class ProxyRecord:
         """When it last had a link."""
         self.is_obsolete = False
         """Whether it has been served elsewhere, or deregistered, since then. It is not reported until it returns."""
+        self.is_in_review = False
+        """Whether it has returned after an excess, and has not said yet which rules it has now."""
         self.closed = _NOTHING
         """The listeners that are kept from it, with their ports."""
         self.unsure_since: float | None = None
@@ -66,13 +68,11 @@ class ProxyRecord:
         self.status = ProxyStatus()
 
     def attach(self, link: ProxyLink) -> None:
-        """Add a link. Listeners that another server has updated meanwhile are not closed for their earlier rules."""
+        """Add a link."""
         self.links.append(link)
-        if self.closed and (rules := link.list_rules()):
-            updated = {name for name in self.closed if name in rules and rules[name] != self.held.get(name)}
-            if updated:
-                self.closed = {name: port for name, port in self.closed.items() if name not in updated}
-                self.excess_since = None
+        self.is_in_review = bool(self.closed) or self.excess_since is not None
+        if self.is_in_review:
+            self.read_rules()
         if self.closed:
             link.close_listeners(self.closed)
 
@@ -82,7 +82,7 @@ class ProxyRecord:
             self.read_rules()
             observation = link.observe(now)
             self.refusal = observation if observation.standing is Standing.REFUSED else None
-            self.seen_at = now
+            self.seen_at, self.is_in_review = now, False
         self.links.remove(link)
 
     def read_rules(self) -> ListenerRules:
@@ -90,10 +90,20 @@ class ProxyRecord:
         if self.links:
             link = self.links[-1]
             if (rules := link.list_rules()) is not None:
+                if self.is_in_review:
+                    self._review(rules)
                 self.held = rules
             for handle in link.handles:
                 self.last_results = handle.origin.results if handle.origin is not None else self.last_results
         return self.held
+
+    def _review(self, rules: ListenerRules) -> None:
+        """Forget what was found about listeners that another server has updated since the last link."""
+        self.is_in_review = False
+        updated = {name for name, layout in rules.items() if layout != self.held.get(name)}
+        if updated:
+            self.excess_since, self.status = None, ProxyStatus()
+            self._set_closed({name: port for name, port in self.closed.items() if name not in updated})
 
     def is_refused(self, now: float) -> bool:
         """Return whether it keeps connecting with a token that is refused."""
@@ -129,15 +139,17 @@ class ProxyRecord:
             closed = _NOTHING
         elif action in (Action.CLOSE, Action.DIVERT):
             closed = {**closed, **{name: self.held[name].port for name in excessive}}
-        elif action is Action.KEEP and self.excess_since is None and observation.delivery is Delivery.NO_CONNECTION:
-            closed = {
-                name: port for name, port in closed.items() if name not in self.held
-            } or _NOTHING  # Allowed again.
-        if closed != self.closed:
-            self.closed = closed
-            for link in self.links:
-                link.close_listeners(closed)
+        elif action is Action.KEEP and self.excess_since is None and not self.links:
+            # The listeners that it still has admit nothing that is denied any longer.
+            closed = {name: port for name, port in closed.items() if name not in self.held}
+        self._set_closed(closed)
         return action
+
+    def _set_closed(self, closed: Mapping[str, int]) -> None:
+        if closed != self.closed:
+            self.closed = closed or _NOTHING
+            for link in self.links:
+                link.close_listeners(self.closed)
 
     def describe(self, observation: Observation, action: Action, has_index: bool, now: float) -> bool:
         """Update `status`; returns whether that has changed."""

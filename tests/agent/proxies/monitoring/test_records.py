@@ -1,14 +1,18 @@
 import pytest
 
+from agent.proxies.monitoring.links import observe_refusal
 from agent.proxies.monitoring.records import ProxyRecord
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, Subject
 from mesh.envoy.retention.excess import describe_opaque
 from model.structs.catalog import NodeService
+from model.structs.proxy_status import ProxyStatus
 
 OLD, NEW = {"public": describe_opaque("old")}, {"public": describe_opaque("new")}
 
 
 class Link:
+    handles = ()
+
     def __init__(self, rules):
         self.rules, self.closed = rules, {}
 
@@ -19,13 +23,43 @@ class Link:
         self.closed = ports
 
 
+def closed_record(held):
+    record = ProxyRecord("client", "", Subject(NodeService(id="db-proxy")), DataPlane(PlaneKind.ENVOY), 0.0)
+    record.held, record.closed, record.excess_since = held, {"public": 20000}, 1.0
+    record.status = ProxyStatus(state="disconnected", is_diverted=True)
+    return record
+
+
 @pytest.mark.parametrize(
     ("held", "presented", "stays_closed"),
     [(OLD, OLD, True), (OLD, {}, True), (OLD, None, True), ({}, {}, True), (OLD, NEW, False), ({}, NEW, False)],
 )
 def test_a_listener_that_another_server_has_updated_is_not_closed_for_its_earlier_rules(held, presented, stays_closed):
-    record = ProxyRecord("client", "", Subject(NodeService(id="db-proxy")), DataPlane(PlaneKind.ENVOY), 0.0)
-    record.held, record.closed, record.excess_since = held, {"public": 20000}, 1.0
+    record = closed_record(held)
     record.attach(link := Link(presented))
     assert link.closed == ({"public": 20000} if stays_closed else {})
     assert (record.excess_since is not None) == stays_closed
+    assert record.status.is_diverted == stays_closed
+
+
+def test_the_same_holds_if_envoy_presents_its_listeners_only_after_it_has_been_linked():
+    record = closed_record(OLD)
+    record.attach(link := Link(None))
+    assert record.is_in_review
+    link.rules = NEW
+    record.read_rules()
+    assert not (record.is_in_review or link.closed or record.status.is_diverted) and record.excess_since is None
+
+
+def test_an_excess_that_has_closed_nothing_yet_is_forgotten_too():
+    record = closed_record(OLD)
+    record.closed = {}
+    record.attach(Link(NEW))
+    assert record.excess_since is None
+
+
+@pytest.mark.parametrize(("held", "stays_closed"), [(OLD, False), ({}, True)])
+def test_a_removal_that_was_never_delivered_is_dropped_once_the_caller_is_allowed_again(held, stays_closed):
+    record = closed_record(held)
+    record.act(observe_refusal("ACL not found"), record.compare(OLD, 30.0), 30.0)
+    assert bool(record.closed) == stays_closed
