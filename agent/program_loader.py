@@ -14,6 +14,7 @@ from mesh.explain.facts import ProxyQuery, ProxyReport
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER, is_grpc_program
 from model.errors import AccessDenied, PermissionDenied, RpcError
 from model.structs.catalog import Node
+from model.structs.proxy_status import TOKEN_REFUSED
 from rpc.grpc.deferred_handler import DeferredHandler
 from rpc.grpc.server import Call, Handler, Method
 from rpc.grpc.status import CallError, Code
@@ -47,7 +48,7 @@ class ProgramLoader:
             record = monitor.find_records(identify_client(call.token, call.metadata[SUBJECT_HEADER])).get("")
             if record is None or not isinstance(error, AccessDenied):
                 raise refusal from None
-        monitor.note_refusal(record, f"its token is refused: {refusal.text}")
+        monitor.note_refusal(record, f"{TOKEN_REFUSED}: {refusal.text}")
         if method != DISCOVERY_METHOD or not record.closed:
             raise refusal
         return (await self._load()).open_closing_stream(call, record, refusal)

@@ -92,10 +92,9 @@ class ProxyStatusTable:
         reporter.departed.pop(key, None)
         if status.state == SyncState.DISCONNECTED and key[0] != NodeName(reporter.name):
             reporter.departed[key] = ProxyAddress(status.node, status.id, key[2])
-        was_diverted = (earlier is not None and earlier.is_diverted) or self.unheard.get(
-            key, Silence(0.0)
-        ).may_admit_denied
-        if was_diverted or any(other.rows[key].is_diverted for other in self._by_proxy[key]):
+        was_diverted = earlier is not None and earlier.is_diverted
+        was_lost = key in self.unheard and self.unheard[key].may_admit_denied
+        if was_diverted or was_lost or any(other.rows[key].is_diverted for other in self._by_proxy[key]):
             self.has_news.set()
 
     def remove(self, reporter: Reporter, key: ProxyKey) -> None:

@@ -356,9 +356,8 @@ class ProxySnapshots:
         proxy_id = proxy[0]
         if (stand_in := handle.stand_in) is not None:  # Its composition adds the defaults.
             surroundings = stand_in.like or proxy_id, proxy[1]
-            return self._describe(
-                surroundings, stand_in.instance, stand_in.pod, stand_in.remote_address
-            ), stand_in.token
+            registration = self._describe(surroundings, stand_in.instance, stand_in.pod, stand_in.remote_address)
+            return registration, stand_in.token
         if not self.is_registered(proxy_id):
             if handle.registered is Registered.EARLIER and handle.origin is not None:
                 return handle.origin.registration, handle.origin.token

@@ -410,10 +410,8 @@ class DeltaXdsStream:
             if links is not None:
                 if not links or self._hosted is not None:
                     links.update(source.list_proxies(self._client, authorizer))
-                resources, self._closed = (
-                    links.add_tickets(resources),
-                    links.list_closed(has_snapshots=True) or _NO_NAMES,
-                )
+                resources = links.add_tickets(resources)
+                self._closed = links.list_closed(has_snapshots=True) or _NO_NAMES
             undecided = source.undecided
             is_undecided = _match_owners(undecided, weakref.proxy(self.history)) if undecided else is_never_undecided
             if closed := self._closed:

@@ -251,12 +251,12 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
     elif maintenance := [check for check in causes if is_maintenance(check)]:
         text = f"{maintenance[0].service_id} is in maintenance: {maintenance[0].notes}"
         findings.fault("service-maintenance", text, ID=maintenance[0].service_id, NAMESPACE=service.namespace)
+    elif (outdated := by_id.get(OUTDATED_CHECK + service.id)) is not None:  # Its closed port may fail other checks.
+        findings.fault("proxy-outdated", f"{words} gets no traffic: {describe_check(outdated)}")
     elif causes:
         for check in causes:
             is_proxy_check = check.service_id == service.id and service.kind == CONNECT_PROXY and not is_alias(check)
             kind = "proxy-failing" if is_proxy_check and check.type != SLEEPING else "check-failing"
-            if check.check_id.startswith(OUTDATED_CHECK):
-                kind = "proxy-outdated"
             service_id = service.proxy.destination_service_id or service.id
             findings.fault(
                 kind, f"{words} gets no traffic: {describe_check(check)}", ID=service_id, NAMESPACE=service.namespace

@@ -5,7 +5,9 @@ from typing import Annotated
 
 from model.codec.wire import HIDDEN, OMIT, RequestNamespace, Wire
 from model.go.time import ZERO_TIME, GoTime
+from model.kinds import CRITICAL
 from model.namespaces import Stored
+from model.structs.catalog import HealthCheck, NodeService
 
 REPORT_QUERY = "lictor:report-proxies"
 """The gossip query by which the leader asks agents for a report."""
@@ -18,8 +20,20 @@ TOKEN_REFUSED = "its token is refused"
 """The beginning of the reason for a proxy that runs, but is sent nothing."""
 OUTDATED_CHECK = "_proxy_outdated:"
 """With the ID of a proxy, that of the critical check which leads its callers elsewhere."""
-OUTDATED_CHECK_NAME = "Proxy is up to date"
-OUTDATED_CHECK_OUTPUT = "The proxy has missed a denial; `lictor connect status` says why"
+
+
+def compose_outdated_check(node: str, proxy: NodeService) -> HealthCheck:
+    """Return the critical check of a proxy that admits a denied call."""
+    return HealthCheck(
+        node=node,
+        check_id=OUTDATED_CHECK + proxy.id,
+        name="Proxy is up to date",
+        status=CRITICAL,
+        output="The proxy has missed a denial; `lictor connect status` says why",
+        service_id=proxy.id,
+        service_name=proxy.service,
+        namespace=proxy.namespace,
+    )
 
 
 class SyncState(StrEnum):

@@ -18,16 +18,14 @@ from mesh.services.labels import KUBERNETES_NAMESPACE, POD_UID
 from mesh.snapshot.dependencies import Intentions, Rules
 from model.commands import CommandType
 from model.errors import RpcError
-from model.kinds import CRITICAL
 from model.names import NodeName, ServiceName
-from model.structs.catalog import HealthCheck, NodeService
+from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.proxy_status import (
     OUTDATED_CHECK,
-    OUTDATED_CHECK_NAME,
-    OUTDATED_CHECK_OUTPUT,
     REPORT_QUERY,
     SyncState,
+    compose_outdated_check,
 )
 from server.endpoints.mesh.proxy_statuses import ListedProxy, StatusView
 from server.proxy_statuses import ProxyKey, Silence
@@ -85,11 +83,8 @@ class ProxyWatch:
         await self._follow_unheard(proxies)
         for item in proxies:
             is_decided = item.reporter is not None or item.status.is_diverted  # Silence takes no check away.
-            if (
-                item.registration is not None
-                and is_decided
-                and item.status.is_diverted != view.has_outdated_check(item)
-            ):
+            needs_change = is_decided and item.status.is_diverted != view.has_outdated_check(item)
+            if needs_change and item.registration is not None:
                 await self._write_check(item, item.registration)
             if slices.is_over:
                 await slices.pause()
@@ -185,22 +180,12 @@ class ProxyWatch:
             await propose(context, CommandType.DEREGISTER, removal)
         elif context.fsm.store.catalog.within(proxy.namespace).instance(node.node, proxy.id) is not None:
             log.warning("leading callers away from an outdated proxy: node=%s proxy=%s", node.node, proxy.id)
-            check = HealthCheck(
-                node=node.node,
-                check_id=check_id,
-                name=OUTDATED_CHECK_NAME,
-                status=CRITICAL,
-                output=OUTDATED_CHECK_OUTPUT,
-                service_id=proxy.id,
-                service_name=proxy.service,
-                namespace=proxy.namespace,
-            )
             request = RegisterRequest(
                 datacenter=context.datacenter,
                 node=node.node,
                 id=node.id,
                 address=node.address,
-                check=check,
+                check=compose_outdated_check(node.node, proxy),
                 skip_node_update=True,
             )
             await propose(context, CommandType.REGISTER, request)

@@ -1,9 +1,11 @@
 """Which file answers a path of the UI."""
 
+import re
 from pathlib import Path
 
 import pytest
 
+from model.structs.intentions import LOCKED_OUT
 from ui.static import ROOT, list_initial_modules, serve_file
 
 MOST_BYTES = 150_000
@@ -45,3 +47,9 @@ def test_a_matching_etag_gets_not_modified() -> None:
         assert serve_file("", "/ui/", known).status == 304, known
     for known in ("", '"other"', tag.strip('"'), f'"other{tag[1:]}'):
         assert serve_file("", "/ui/", known).status == 200, known
+
+
+def test_the_ui_recognizes_a_lockout_by_the_description_that_the_servers_write():
+    source = (Path(ROOT) / "intention.js").read_text()
+    (prefix,) = re.findall(r'description\?\.startsWith\("([^"]+)"\)', source)
+    assert LOCKED_OUT.startswith(prefix)

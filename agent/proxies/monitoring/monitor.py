@@ -28,16 +28,14 @@ from mesh.services.central_defaults import defaults_name
 from mesh.services.native import is_grpc_program
 from mesh.signatures import Signer
 from model.acl.authorizer import ALLOW_ALL
-from model.kinds import CRITICAL, PROXY_KINDS
+from model.kinds import PROXY_KINDS
 from model.scoped_ids import ScopedID, service_key
-from model.structs.catalog import HealthCheck
 from model.structs.proxy_status import (
     OUTDATED_CHECK,
-    OUTDATED_CHECK_NAME,
-    OUTDATED_CHECK_OUTPUT,
     ProxyAddress,
     ProxyStatus,
     SyncState,
+    compose_outdated_check,
 )
 
 log = logging.getLogger("lictor.agent.proxy")
@@ -353,15 +351,7 @@ class ProxyMonitor:
         check_id = ScopedID(OUTDATED_CHECK + key.id, key.namespace)
         is_wanted = service is not None and status is not None and status.is_diverted
         if service is not None and is_wanted and check_id not in self._local.checks:
-            check = HealthCheck(
-                node=self._local.node.node,
-                check_id=check_id.id,
-                name=OUTDATED_CHECK_NAME,
-                status=CRITICAL,
-                output=OUTDATED_CHECK_OUTPUT,
-                service_id=key.id,
-                namespace=key.namespace,
-            )
+            check = compose_outdated_check(self._local.node.node, service)
             self._local.put_check(with_owner(check, service), None, self._local.service_token(key))
         elif not is_wanted and check_id in self._local.checks:
             self._local.remove_check(check_id)

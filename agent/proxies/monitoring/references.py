@@ -59,6 +59,8 @@ class Reference:
         """The tokens that may not read the rules, and when that was found."""
         self._translator: Translator | None = None
         self._described: tuple[Snapshot, ListenerRules] | None = None
+        self._translating: Snapshot | None = None
+        """The snapshot that a thread is translating. A newer one waits, or a busy mesh would never get a result."""
         self.problem = ""
         """Why no token of this agent can read the rules."""
         self.unreadable_since: float | None = None
@@ -80,11 +82,18 @@ class Reference:
             is_overdue = self.unreadable_since is not None and now >= self.unreadable_since + UNREADABLE_TIMEOUT
             return {} if is_overdue else None
         self.problem, self.unreadable_since = "", None
-        if self._described is None or self._described[0] is not snapshot:
-            if (rules := self._describe(snapshot)) is None:
-                return None
-            self._described = snapshot, rules
-        return self._described[1]
+        self._update_description(snapshot)
+        return self._described[1] if self._described is not None else None
+
+    def _update_description(self, newest: Snapshot) -> None:
+        """Keep the last rules until the next are translated: a gap would begin the grace period anew."""
+        snapshot = self._translating or newest
+        if self._described is not None and self._described[0] is snapshot:
+            return
+        if (rules := self._describe(snapshot)) is None:
+            self._translating = snapshot
+        else:
+            self._described, self._translating = (snapshot, rules), None
 
     def _follow(self, token: str | None) -> None:
         self.close()
@@ -116,7 +125,7 @@ class Reference:
     def close(self) -> None:
         """Stop following."""
         self._stack.close()
-        self._handle = self._token = None
+        self._handle = self._token = self._described = self._translating = None
 
 
 def _ignore() -> None:

@@ -19,6 +19,7 @@ class TokenChannel(NamedTuple):
 # Waiting for trailers holds back no messages.
 # When Envoy stops, it closes the main thread's Lua state and then crashes on the filter of its xDS stream. By then its
 # workers have ended, so the finalizer of that state gives the access logs a moment, and exits.
+# Only an orderly shutdown gets there, and Envoy's own exit code for that is 0.
 _SCRIPT = """
 local has_ffi, ffi = pcall(require, "ffi")
 if has_ffi then

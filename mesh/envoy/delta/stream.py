@@ -177,11 +177,8 @@ class DeltaStream:
     def list_closed(self) -> tuple[Set[str], Set[str]]:
         """Return the listeners that were removed, and the route tables that were emptied, as Envoy rejects them."""
         listeners, tables = self._revocations[LISTENER], self._revocations[ROUTES]
-        rejected_listeners, rejected_tables = (
-            self._subscriptions[LISTENER].rejected,
-            self._subscriptions[ROUTES].rejected,
-        )
-        return listeners.removed & rejected_listeners, tables.replaced & rejected_tables
+        removed = listeners.removed & self._subscriptions[LISTENER].rejected
+        return removed, tables.replaced & self._subscriptions[ROUTES].rejected
 
     def may_hide_listener(self, name: str) -> bool:
         """Return whether Envoy may have a listener from an earlier stream, of which it has presented no version."""

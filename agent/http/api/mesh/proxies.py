@@ -32,7 +32,7 @@ from model.errors import UNRESOLVED_ACCESSOR, AccessDenied, PermissionDenied, Rp
 from model.go.json import encode_json
 from model.namespaces import stored
 from model.scoped_ids import ScopedID
-from model.structs.proxy_status import ProxyStatus, ProxyStatusList, ProxyStatusQuery
+from model.structs.proxy_status import TOKEN_REFUSED, ProxyStatus, ProxyStatusList, ProxyStatusQuery
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -125,7 +125,7 @@ async def _reporting_closures(request: ApiRequest, client: str) -> AsyncIterator
         status = error.status if isinstance(error, HttpError) else 403
         if status not in (403, 404) or not request.param("hash") or UNRESOLVED_ACCESSOR in error.text:
             raise
-        reason = f"its token is refused: {error.text}" if status == 403 else "it is no longer registered"
+        reason = f"{TOKEN_REFUSED}: {error.text}" if status == 403 else "it is no longer registered"
         ports = request.agent.built_in_links.refuse(client, reason, _read_closed_ports(request))
         if ports is None:
             raise
