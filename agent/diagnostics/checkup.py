@@ -68,6 +68,8 @@ class Facts(NamedTuple):
     disk_problem: str = ""
     certificates: Sequence[Certificate] = ()
     idle_sidecars: Sequence[str] = ()
+    refused_sidecars: Sequence[str] = ()
+    """Those of the idle ones whose proxies keep connecting with tokens that are refused."""
     sidecars: int = 0
     sidecar_problems: Mapping[str, str] = {}
     """By service, what is wrong with the configuration of a running proxy."""
@@ -307,6 +309,12 @@ def _check_grpc(facts: Facts) -> Iterator[Finding]:
 
 def _check_sidecars(facts: Facts) -> Iterator[Finding]:
     for service in facts.idle_sidecars:
+        if service in facts.refused_sidecars:
+            text = f"the proxy of {service} gets no changes, as its token is refused"
+            yield Finding(
+                Result.FAULT, "sidecars", text, "Unless it gets another by itself, restart it with a valid one."
+            )
+            continue
         namespace, name = split_namespace(service) if facts.has_namespaces else ("", service)
         flags = f"-namespace={namespace} -sidecar-for={name}" if namespace else f"-sidecar-for={name}"
         advice = f"Start one: lictor connect envoy {flags} (or, for TCP, lictor connect proxy)"

@@ -22,6 +22,7 @@ from agent.services.proxy_tokens import ProxyTokens
 from eventloop import fairness
 from eventloop.fairness import checkpoint, defer
 from eventloop.timeouts import Timeouts
+from mesh.envoy.resource import LISTENER
 from model.acl.authorizer import Authorizer
 from model.errors import ACLNotFound, RpcError
 from model.metrics import METRICS, Metrics
@@ -125,6 +126,11 @@ class XdsServer:
     def problems(self) -> dict[ScopedID, dict[str, str]]:
         """By proxy ID, the resources that its Envoy rejects: the reason for each type URL."""
         return {key: stream.problems for stream in self.streams if stream.problems for key in stream.proxy_keys}
+
+    def has_earlier_listeners(self, key: ScopedID) -> bool:
+        """Return whether a proxy's Envoys reject listeners, but go on with earlier versions of them all."""
+        rejecting = [stream for stream in self.streams if LISTENER in stream.problems and key in stream.proxy_keys]
+        return bool(rejecting) and all(stream.history.has_earlier_listeners() for stream in rejecting)
 
     def translation_problems(self, key: ScopedID) -> list[str]:
         """Return what is withheld from a proxy's Envoys, and why."""

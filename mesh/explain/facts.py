@@ -121,7 +121,8 @@ class ProxyState(Wire, frozen=True):
     without support for HTTP only `carries_bytes`. One that `redelivers` takes part in `mesh.snapshot.redelivery`.
     One that `is_stalled` accepts connections, but completes no handshake. One that is not up to date has a `sync_state`
     with a `sync_reason`; those, `admits_denied` and `closed_ports` are as in `ProxyStatus`. One that `is_refused`
-    goes on with its last configuration, since its token no longer works.
+    goes on with its last configuration, since its token no longer works. One that `has_earlier_listeners` goes on
+    with those in place of all that it rejects.
     """
 
     running: bool = False
@@ -134,6 +135,7 @@ class ProxyState(Wire, frozen=True):
     is_stalled: Annotated[bool, OMIT, WIRE_OMIT] = False
     sync_state: Annotated[str, OMIT, WIRE_OMIT] = ""
     sync_reason: Annotated[str, OMIT, WIRE_OMIT] = ""
+    has_earlier_listeners: Annotated[bool, OMIT, WIRE_OMIT] = False
     is_refused: Annotated[bool, OMIT, WIRE_OMIT] = False
     admits_denied: Annotated[bool, OMIT, WIRE_OMIT] = False
     closed_ports: Annotated[list[int] | None, OMIT, WIRE_OMIT] = None

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from mesh import naming
 from mesh.explain.facts import Call, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
+from mesh.explain.proxies import check_sync, choose_report
 from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
@@ -107,9 +108,28 @@ def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, 
         _explain_absence(target, cluster, query, words, findings)
         return ()
     plain = cluster.instances(query._replace(connect=False, filter=""))
-    for row in rows:
-        _explain_instance(row, [] if isinstance(plain, Unknown) else plain, only_passing, words, findings)
+    for number, row in enumerate(rows):
+        may_ask = not target.peer and number < _MAX_NODES
+        if not (may_ask and _explain_closed_port(row, datacenter, cluster, findings)):
+            _explain_instance(row, [] if isinstance(plain, Unknown) else plain, only_passing, words, findings)
     return ()
+
+
+def _explain_closed_port(row: CheckServiceNode, datacenter: str, cluster: Cluster, findings: Findings) -> bool:
+    """Report that a proxy with a failing check of its own has closed a port; returns whether that is so."""
+    proxy, node = row.service, row.node
+    if proxy is None or node is None or not proxy.kind:
+        return False
+    failing = [check for check in row.checks or () if check.status == CRITICAL and not is_alias(check)]
+    if not failing or any(check.service_id != proxy.id or is_maintenance(check) for check in failing):
+        return False
+    service = ServiceRef(proxy.proxy.destination_service_name or proxy.service, proxy.namespace)
+    reports = cluster.proxies(service, (node.node,), datacenter=datacenter)
+    report = None if isinstance(reports, Unknown) else choose_report(proxy.id, node.node, reports)
+    if report is None or not report.state.closed_ports:
+        return False
+    check_sync(f"The proxy {proxy.id}", report.state, findings)
+    return True
 
 
 def _find_subset_gateways(cluster: Cluster, query: InstanceQuery, only_passing: bool) -> Rows:

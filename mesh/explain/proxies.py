@@ -66,7 +66,9 @@ def check_proxy(
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
     for kind, reason in (state.refused or {}).items():
         text = f"Envoy of {proxy_id} rejects a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
-        if service in reason or PUBLIC_LISTENER in reason:
+        if kind.endswith("Listener") and state.has_earlier_listeners:
+            findings.warn("envoy-refuses", f"{text}; it goes on with the earlier one")
+        elif service in reason or (is_inbound and PUBLIC_LISTENER in reason):
             findings.fault("envoy-refuses", text)
         elif kind.endswith("Listener") and (registration.kind != CONNECT_PROXY or OUTBOUND_LISTENER in reason):
             findings.hidden("envoy-refuses", text)  # Its name does not tell which services it leads to.

@@ -130,6 +130,13 @@ class _Listener:
         if len(kept) < len(state.retired):
             self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
 
+    def list_handovers(self, is_rejected: bool) -> Iterator[Resource]:
+        """Yield the filters that move callers off the retired chains, unless Envoy would put them on the same again."""
+        in_use = dict(self.accepted.layout.chains) if is_rejected and self.accepted is not None else {}
+        for chain in self.state.retired:
+            if chain.admission.is_http and chain.name not in in_use:
+                yield handover_resource(self.state.layout.name_for_envoy(naming.handover_filter(chain.name)))
+
     @property
     def lacks_substitute(self) -> bool:
         """Whether Envoy's listener is from before a reconnect, and too large to be part of its version."""
@@ -169,7 +176,7 @@ class ChainHistory:
     """Adds the retired chains to the resources of one Envoy. `now` is in seconds, from a monotonic clock."""
 
     __slots__ = (
-        *("_delta", "_epochs", "_has_counted", "_has_marks", "_listeners", "_marked_tables", "_plain"),
+        *("_delta", "_epochs", "_has_counted", "_is_provisional", "_listeners", "_marked_tables", "_plain"),
         *("_reported_at", "_unanswered", "_unread", "_key", "_presented", "_removed", "_signer"),
     )
 
@@ -193,8 +200,8 @@ class ChainHistory:
         """The listeners that were sent, and that may have changed again before Envoy's answer."""
         self._marked_tables: dict[str, str] = {}
         """The marked versions that Envoy has presented, until their listeners have been compared with the target."""
-        self._has_marks = False
-        """Whether the last result has marked tables, which the acceptance of a listener may change."""
+        self._is_provisional = False
+        """Whether the acceptance of a listener may change the last result: its marked tables, or its handovers."""
 
     def has_expired(self, now: float) -> bool:
         """Return whether `extend` would remove a chain because time has passed."""
@@ -211,7 +218,7 @@ class ChainHistory:
         elif request.kind == ROUTES and (marked := find_marked(request.known)):
             self._marked_tables, self._plain = marked, None
             return True
-        return is_first or (request.kind == LISTENER and (request.problem is not None or self._has_marks))
+        return is_first or (request.kind == LISTENER and (request.problem is not None or self._is_provisional))
 
     def _restore(self, versions: Mapping[str, str]) -> None:
         """Begin with the listeners that Envoy has when it first asks for them."""
@@ -292,6 +299,14 @@ class ChainHistory:
                 return True
         return False
 
+    def has_earlier_listeners(self) -> bool:
+        """Return whether Envoy goes on with an earlier version of each listener that it may be rejecting."""
+        removed, _ = self._delta.list_closed()
+        return all(
+            name in self._listeners and self._listeners[name].accepted is not None and name not in removed
+            for name in self._delta.list_rejected(LISTENER)
+        )
+
     def list_closed_ports(self, owner: str) -> list[int]:
         """Return the ports of a proxy that admit no call, since Envoy rejects their new rules; 0 for a custom one."""
         removed, emptied = self._delta.list_closed()
@@ -345,25 +360,27 @@ class ChainHistory:
             if not is_undecided(name) and self._handle_removal(name, target, layouts, added, now)
         ]
         listeners, filters, retired = dict(target[LISTENER]), dict(target[FILTER]), dict[str, list[RetiredChain]]()
-        room = Room(self._key)
+        room, has_rejection = Room(self._key), False
         for name in (*layouts, *moved):
             if name in layouts:
                 self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
             listener = self._listeners[name]
-            listener.prune(now, self._delta.rejects_listener(name), partial(self._gets_table, target))
+            is_rejected = self._delta.rejects_listener(name)
+            has_rejection |= is_rejected
+            listener.prune(now, is_rejected, partial(self._gets_table, target))
             is_new = listener.resource is None
             listener.resource = room.encode(name, listener.state, listener.resource)
             if is_new and must_pause():
                 return None
             if name in layouts or listener.state.retired:
                 listeners[name] = listener.resource
-            filters.update((item.name, item) for item in _list_handovers(listener.state))
+            filters.update((item.name, item) for item in listener.list_handovers(is_rejected))
             retired.setdefault(listener.state.layout.owner, []).extend(listener.state.retired)
         tables = target[ROUTES]
         for owner, chains in retired.items():
             tables = with_resources(tables, disable_removed_guards(target, chains, owner))
         unrecorded = [name for item in self._listeners.values() for name in item.list_unrecorded_tables()]
-        self._has_marks = bool(unrecorded)
+        self._is_provisional = bool(unrecorded) or has_rejection
         if unrecorded:
             tables = with_resources(tables, {name: mark_table(tables[name]) for name in unrecorded if name in tables})
         elif self._listeners.keys() == layouts.keys() and not any(retired.values()):
@@ -448,8 +465,3 @@ class ChainHistory:
         if transition.state != state:
             listener.apply(transition, now)
         return True
-
-
-def _list_handovers(state: ListenerState) -> Iterator[Resource]:
-    for name in (naming.handover_filter(chain.name) for chain in state.retired if chain.admission.is_http):
-        yield handover_resource(state.layout.name_for_envoy(name))

@@ -352,6 +352,23 @@ async def test_withdrawing_a_grant_that_envoy_has_rejected_closes_nothing(reconn
     assert not envoy.delta.problems and envoy.chains() == before
 
 
+async def test_callers_are_moved_off_a_chain_only_once_envoy_has_its_successor():
+    def has_handover():
+        return any("handover" in name for name in envoy.target[FILTER])
+
+    envoy = await start("http", rejected_text=b"StdoutAccessLog")
+    await envoy.update(**LOGS)
+    await envoy.update()
+    assert envoy.delta.problems and not has_handover()
+    envoy.rejected_text = None
+    while not (responses := envoy.delta.responses()):
+        envoy.delta.retry()
+    needs_update = [envoy.history.receive(Request(item.kind, nonce=item.nonce)) for item in responses]
+    assert any(needs_update)
+    await envoy.update()
+    assert not envoy.delta.problems and has_handover()
+
+
 async def test_a_rejected_listener_gets_no_substitute_that_would_let_other_spellings_of_a_path_pass():
     async def deny_path(*paths):
         permissions = [*({"Action": "deny", "HTTP": {"PathPrefix": x}} for x in paths)]

@@ -96,3 +96,18 @@ def test_the_check_of_an_outdated_proxy_points_to_its_status(proxy: str, works: 
     explanation = world.explain()
     assert (explanation.works, problems(explanation)) == (works, {"proxy-outdated"})
     assert "lictor connect status" in said(explanation, "proxy-outdated").advice
+
+
+def test_a_port_that_fails_its_check_since_it_was_closed_is_no_reason_to_start_a_proxy() -> None:
+    world = World()
+    world.check("db-1-sidecar-proxy", "service:db-1-sidecar-proxy:1")
+    assert problems(world.explain()) == {"proxy-failing"}
+    world.state("db-1-sidecar-proxy", closed_ports=[21000], sync_state="rejecting")
+    assert problems(world.explain()) == {"proxy-closed"}
+
+
+def test_the_rejection_of_the_callers_own_port_fails_no_call() -> None:
+    world = World()
+    world.state("client-1-sidecar-proxy", refused={"envoy.Listener": "public_listener:0.0.0.0:21000: no such filter"})
+    explanation = world.explain()
+    assert (explanation.works, problems(explanation)) == ("yes", {"envoy-refuses"})

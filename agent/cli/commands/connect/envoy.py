@@ -380,7 +380,8 @@ def exec_envoy(binary: str, bootstrap: str, arguments: list[str], parent: Sequen
         with open_anonymous_file(bootstrap.encode()) as file:
             os.set_inheritable(file.fileno(), True)
             words = [*parent, binary, "--config-path", f"/dev/fd/{file.fileno()}", *arguments]
-            for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and programs would inherit that.
+            # Python ignores the first two, and a script's background job the third. Programs would inherit that.
+            for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT):
                 signal.signal(number, signal.SIG_DFL)
             os.execvp(words[0], words)
     except OSError as error:

@@ -31,7 +31,8 @@ QUIET_TIME = 15.0
 """Seconds without a refusal after which the command exits, and leaves the waiting to the shell."""
 _FLUSH_OPTION = "--file-flush-min-size-kb"
 _SHELL = "/bin/sh"
-_SCRIPT = 'while read -r refusal; do "$@" || sleep 10; done'
+_SCRIPT = 'trap "" HUP USR1; while read -r refusal; do "$@" || sleep 10; done'
+"""Envoy outlives these signals, which may be sent to all processes of its group or unit."""
 
 
 class Renewal(NamedTuple):

@@ -239,6 +239,7 @@ async def collect_facts(
         disk_problem=disk_problem,
         certificates=certificates + (await find_invalid_authorities(agent) if unavailability == "" else []),
         idle_sidecars=[service for proxy, service in sidecars.items() if agent.proxies.reads_http(proxy) is None],
+        refused_sidecars=[service for key, service in sidecars.items() if agent.proxy_inspector.state(key).is_refused],
         sidecars=len(sidecars),
         sidecar_problems=_find_proxy_problems(agent, {**sidecars, **gateways}),
         grpc_problem=_find_grpc_problem(config),

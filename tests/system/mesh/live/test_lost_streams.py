@@ -77,6 +77,8 @@ def test_envoy_gets_a_new_token_and_keeps_its_connections(
         until(lambda: answers(upstream), logs=lambda: mesh.log("db"))
         (shell,) = psutil.Process(envoy.pid).children()
         assert not shell.children()
+        for number in (signal.SIGHUP, signal.SIGUSR1):
+            shell.send_signal(number)
         with socket.create_connection(("127.0.0.1", upstream), timeout=60) as connection:
             for count in (1, 2):
                 (deleted,) = list_tokens(agent)

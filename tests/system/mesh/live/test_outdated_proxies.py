@@ -174,6 +174,8 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
     datacenter.until(lambda: all("ACL not found" in row[0] for row in datacenter.list_fields("Reason").values()))
     explanation = datacenter.server.cli("explain", f"-token={ROOT}", "http", "tcp").stdout
     assert "keeps its last configuration" in explanation and "is not connected" not in explanation
+    refusal = "the proxy of tcp gets no changes, as its token is refused"
+    datacenter.until(lambda: refusal in datacenter.client.cli("check", f"-token={ROOT}").stdout)
 
     for name in PLANES:
         datacenter.allow(name)

@@ -172,6 +172,23 @@ def test_a_rejected_http_listener_ends_open_requests_and_serves_the_allowed(agen
     assert slow.result() == (200, "stock")
 
 
+def test_a_rejection_alone_leaves_connections_open_and_explain_tells_it_from_a_closed_port(agent, mesh, tmp_path):
+    def keeps_alive():
+        with closing(http.client.HTTPConnection("127.0.0.1", shop.ports["till"], timeout=30)) as connection:
+            connection.request("GET", "/")
+            return not connection.getresponse().will_close
+
+    shop = Shop(agent, mesh, "http")
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    until(lambda: all(keeps_alive() and not time.sleep(0.05) for _ in range(20)))
+    explanation = agent.cli("explain", "till", "stock")
+    assert explanation.returncode == 0 and "it goes on with the earlier one" in explanation.stdout, explanation
+
+    permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/public"}}]
+    shop.write("service-intentions", "stock", Sources=[{"Name": "till", "Permissions": permissions}])
+    until(lambda: "has closed port" in agent.cli("explain", "-path=/public", "till", "stock").stdout)
+
+
 def test_a_rejected_route_table_refuses_all_only_once_a_right_is_taken_away(agent, mesh):
     shop = Shop(agent, mesh, "http")
     shop.override("route", "/request_headers_to_remove", [":path"])
