@@ -30,7 +30,7 @@ from agent.cli.commands.connect.gateway import (
     to_ready_address,
 )
 from agent.cli.commands.connect.proxy import fetch_proxy, find_sidecar
-from agent.cli.commands.connect.service_token import find_token_source, is_stored_token, obtain_service_token
+from agent.cli.commands.connect.service_token import TokenUse, find_token_source, is_stored_token, obtain_service_token
 from agent.cli.commands.connect.token_renewal import find_renewal, flush_options, serve_renewal, with_renewal
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, default_values
@@ -73,7 +73,7 @@ def run(flags: Flags) -> int:
     if problem:
         return fail(problem)
     if (renewal := find_renewal()) is not None:
-        return serve_renewal(renewal, find_token_source(flags, renewal.service, renewal.namespace) or str)
+        return serve_renewal(renewal, find_token_source(flags, renewal.use) or str)
     try:
         if flags["systemd"]:
             return _run_as_unit(flags)
@@ -111,9 +111,10 @@ def _run_envoy(flags: Flags) -> NoReturn:
         settings = settings._replace(admin=_choose_admin(settings, label, words))
     elif not settings.admin.port:
         settings = settings._replace(admin=choose_port(settings.admin))
-    service = settings.service if is_stored_token(flags, create_client(flags)) else ""
-    if find_token_source(flags, service, settings.namespace) is not None:
-        settings = with_renewal(settings, ["connect", "envoy", *flags.words], service, settings.namespace)
+    is_obtained = is_stored_token(flags, create_client(flags))
+    use = TokenUse("" if settings.whole_host and not is_obtained else settings.service, settings.namespace, is_obtained)
+    if find_token_source(flags, use) is not None:
+        settings = with_renewal(settings, ["connect", "envoy", *flags.words], use)
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)

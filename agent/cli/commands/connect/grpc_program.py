@@ -9,7 +9,7 @@ from typing import Any
 
 from agent.cli.client import create_client
 from agent.cli.commands.connect.envoy_grpc import check_grpc_port, find_grpc_port
-from agent.cli.commands.connect.service_token import find_token_source, is_stored_token, obtain_service_token
+from agent.cli.commands.connect.service_token import TokenUse, find_token_source, is_stored_token, obtain_service_token
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from connect_proxy.proxyless.directory import ENVIRONMENT_FILE, ProgramDirectory
@@ -93,9 +93,9 @@ def _fetch_instance(api: ApiClient, instance_id: str) -> dict[str, Any]:
 
 
 def _find_access(flags: Flags, api: ApiClient, instance: dict[str, Any]) -> AgentAccess:
-    service, namespace = instance["Service"] if is_stored_token(flags, api) else "", instance.get("Namespace") or ""
-    token = obtain_service_token(api, service, namespace) if service else api.token
-    renew = find_token_source(flags, service, namespace)
+    use = TokenUse(instance["Service"], instance.get("Namespace") or "", is_stored_token(flags, api))
+    token = obtain_service_token(api, use.service, use.namespace) if use.is_obtained else api.token
+    renew = find_token_source(flags, use)
     port, tls = find_grpc_port(flags, api), None
     if not port.address.port:
         raise CommandError("Error: -grpc-addr must be host:port")

@@ -4,7 +4,8 @@ import contextlib
 import os
 import socket
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from agent.cli.client import create_client, find_token_file
 from agent.cli.errors import CommandError
@@ -19,16 +20,42 @@ def is_stored_token(flags: Flags, api: ApiClient) -> bool:
     return bool(api.token) and not (flags["token"] or flags["token-file"] or in_environment)
 
 
-def find_token_source(flags: Flags, service: str, namespace: str) -> Callable[[str], str] | None:
+class TokenUse(NamedTuple):
+    """What a proxy's token is for. `service` is "" for the Envoy of a whole host."""
+
+    service: str = ""
+    namespace: str = ""
+    is_obtained: bool = False
+    """Whether the token came from `obtain_service_token`."""
+
+
+def find_token_source(flags: Flags, use: TokenUse) -> Callable[[str], str] | None:
     """Return a function from a proxy's refused token to its next one; None if the token cannot change.
 
-    `service` is "" unless the token came from `obtain_service_token`. The function raises CommandError, ApiError.
+    The function raises CommandError, ApiError.
     """
-    if service:
-        return lambda refused: obtain_service_token(create_client(flags), service, namespace, refused)
+    if use.is_obtained:
+        return lambda refused: obtain_service_token(create_client(flags), use.service, use.namespace, refused)
     if os.path.isfile(find_token_file(flags.values)):  # A pipe can be read only once.
-        return lambda refused: create_client(flags).token
+        return partial(_read_next_token, flags, use)
     return None
+
+
+def _read_next_token(flags: Flags, use: TokenUse, refused: str) -> str:
+    """Return the token in the file, if it works. Raises CommandError, ApiError.
+
+    The agent recognizes a refused proxy by its last valid token. With another, its ports could not be closed.
+    """
+    api = create_client(flags)
+    if api.token in ("", refused):
+        return refused
+    permission = {"Resource": "service", "Segment": use.service, "Access": "write"}
+    if use.namespace:
+        permission["Namespace"] = use.namespace
+    (answer,) = api.within("").call("POST", "/v1/internal/acl/authorize", body=[permission])
+    if use.service and not answer["Allow"]:
+        raise CommandError(f"the token in the file lacks service:write on {use.service}")
+    return api.token
 
 
 def obtain_service_token(api: ApiClient, service: str, namespace: str, previous: str = "") -> str:

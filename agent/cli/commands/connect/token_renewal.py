@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from agent.cli.commands.connect.service_token import TokenUse
 from agent.cli.errors import CommandError
 from eventloop.backoff import login_backoff
 from eventloop.launcher import COMMAND_LINE, compose_command
@@ -40,12 +41,10 @@ class Renewal(NamedTuple):
 
     token_file: int
     """The descriptor from which Envoy reads its token."""
-    service: str = ""
-    """With `namespace`, the service that `obtain_service_token` was called for, if it was."""
-    namespace: str = ""
+    use: TokenUse
 
 
-def with_renewal(settings: Bootstrap, words: list[str], service: str = "", namespace: str = "") -> Bootstrap:
+def with_renewal(settings: Bootstrap, words: list[str], use: TokenUse = TokenUse()) -> Bootstrap:
     """Start the shell that repeats the command `words`, and return the settings for the Envoy that this process execs.
 
     They are unchanged if that Envoy cannot change its token. Raises CommandError.
@@ -54,7 +53,7 @@ def with_renewal(settings: Bootstrap, words: list[str], service: str = "", names
     if not is_supported or not settings.token or settings.settings.get(TEMPLATE_SETTING):
         return settings
     try:
-        return settings._replace(token_channel=_start_shell(settings.token, words, service, namespace))
+        return settings._replace(token_channel=_start_shell(settings.token, words, use))
     except OSError as error:
         raise CommandError(f"Couldn't run {_SHELL}, which renews Envoy's token: {go_text(error)}") from None
 
@@ -65,7 +64,7 @@ def flush_options(settings: Bootstrap, words: Sequence[str]) -> list[str]:
     return [] if settings.token_channel is None or is_chosen else [_FLUSH_OPTION, "0"]
 
 
-def _start_shell(token: str, words: list[str], service: str, namespace: str) -> TokenChannel:
+def _start_shell(token: str, words: list[str], use: TokenUse) -> TokenChannel:
     with open_anonymous_file(f"{token}\n".encode()) as file:
         token_file = os.dup(file.fileno())
     reader, writer = os.pipe()
@@ -75,7 +74,7 @@ def _start_shell(token: str, words: list[str], service: str, namespace: str) -> 
         stdin=reader,
         stdout=subprocess.DEVNULL,
         pass_fds=[token_file],
-        env={**os.environ, VARIABLE: json.dumps(Renewal(token_file, service, namespace))},
+        env={**os.environ, VARIABLE: json.dumps(Renewal(token_file, use))},
     )
     os.close(reader)
     for descriptor in (token_file, writer):
@@ -85,7 +84,10 @@ def _start_shell(token: str, words: list[str], service: str, namespace: str) -> 
 
 def find_renewal() -> Renewal | None:
     """Return the renewal that this process was started for; None in a command that a user has started."""
-    return Renewal(*json.loads(os.environ[VARIABLE])) if VARIABLE in os.environ else None
+    if VARIABLE not in os.environ:
+        return None
+    token_file, use = json.loads(os.environ[VARIABLE])
+    return Renewal(token_file, TokenUse(*use))
 
 
 def serve_renewal(renewal: Renewal, renew: Callable[[str], str]) -> int:

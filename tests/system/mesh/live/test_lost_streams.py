@@ -103,6 +103,24 @@ def test_envoy_gets_a_new_token_and_keeps_its_connections(
         until(lambda: not shell.is_running() or shell.status() == psutil.STATUS_ZOMBIE, ignore=(psutil.Error,))
 
 
+def test_an_envoy_keeps_its_refused_token_rather_than_take_a_useless_one_and_so_closes_at_a_denial(
+    agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Mesh(agent, tmp_path / "mesh") as mesh:
+        upstream = mesh.enter_context(calling_db(agent))
+        mesh.envoy("db", "-sidecar-for=db", *provide_token(agent, tmp_path, monkeypatch, "file"))
+        until(lambda: answers(upstream), logs=lambda: mesh.log("db"))
+        (deleted,) = list_tokens(agent)
+        (tmp_path / "token").write_text("10000000-0000-4000-8000-00000000dead")
+        call(agent, "DELETE", f"acl/token/{deleted['AccessorID']}")
+        until(lambda: "cannot get another one" in mesh.log("db"))
+        other = call(agent, "PUT", "acl/token", {"ServiceIdentities": [{"ServiceName": "other"}]})
+        (tmp_path / "token").write_text(other["SecretID"])
+        decide(agent, "deny")
+        until(lambda: "lacks service:write on db" in mesh.log("db"))
+        until(lambda: "public_listener" not in ask(mesh.admin["db"], "/listeners")[1])
+
+
 def test_an_envoy_that_can_renew_its_token_stops_cleanly_with_its_access_log_complete(
     agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
