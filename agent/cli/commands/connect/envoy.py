@@ -112,7 +112,7 @@ def _run_envoy(flags: Flags) -> NoReturn:
     elif not settings.admin.port:
         settings = settings._replace(admin=choose_port(settings.admin))
     is_obtained = is_stored_token(flags, create_client(flags))
-    use = TokenUse("" if settings.whole_host and not is_obtained else settings.service, settings.namespace, is_obtained)
+    use = TokenUse("" if settings.whole_host else settings.service, settings.namespace, is_obtained)
     if find_token_source(flags, use) is not None:
         settings = with_renewal(settings, ["connect", "envoy", *flags.words], use)
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
