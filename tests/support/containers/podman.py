@@ -36,7 +36,8 @@ def make_debian(suite: str, *packages: str) -> Path:
             done = run_outside(["unshare", "--mount", *command, made], capture_output=True, text=True)
             if done.returncode:
                 lacking(f"needs Debian's packages: {done.stderr[-500:]}")
-            made.rename(archive)
+            with contextlib.suppress(FileExistsError):  # Another worker was faster, and may be reading its own.
+                archive.hardlink_to(made)
     return archive
 
 
