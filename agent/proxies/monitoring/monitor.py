@@ -255,8 +255,10 @@ class ProxyMonitor:
                 await slices.pause()
 
     def _look(self, record: ProxyRecord, now: float) -> None:
+        if record.is_in_review:
+            record.read_rules()
         observation = record.observe(now)
-        if observation is UP_TO_DATE and record not in self._watched:
+        if observation is UP_TO_DATE and record.status.state == SyncState.CURRENT and record not in self._watched:
             return
         if record.links:
             self._note_return(record)

@@ -191,7 +191,11 @@ class DeltaStream:
 
     def rejects_listener(self, name: str) -> bool:
         """Return whether a listener may have caused the last rejection, which usually names it."""
-        return name in self._subscriptions[LISTENER].rejected and name in self.list_rejected(LISTENER)
+        return self.may_reject_listener(name) and name in self.list_rejected(LISTENER)
+
+    def may_reject_listener(self, name: str) -> bool:
+        """Return whether a listener was in a rejected response, and has not been accepted since."""
+        return name in self._subscriptions[LISTENER].rejected
 
     def announce_revocation(
         self, kind: str, name: str, substitute: Substitute = no_substitute, *, is_urgent: bool

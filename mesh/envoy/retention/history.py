@@ -130,9 +130,9 @@ class _Listener:
         if len(kept) < len(state.retired):
             self.set_state(msgspec.structs.replace(state, retired=tuple(kept)), now)
 
-    def list_handovers(self, is_rejected: bool) -> Iterator[Resource]:
+    def list_handovers(self, may_be_rejected: bool) -> Iterator[Resource]:
         """Yield the filters that move callers off the retired chains, unless Envoy would put them on the same again."""
-        in_use = dict(self.accepted.layout.chains) if is_rejected and self.accepted is not None else {}
+        in_use = dict(self.accepted.layout.chains) if may_be_rejected and self.accepted is not None else {}
         for chain in self.state.retired:
             if chain.admission.is_http and chain.name not in in_use:
                 yield handover_resource(self.state.layout.name_for_envoy(naming.handover_filter(chain.name)))
@@ -365,16 +365,16 @@ class ChainHistory:
             if name in layouts:
                 self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
             listener = self._listeners[name]
-            is_rejected = self._delta.rejects_listener(name)
-            has_rejection |= is_rejected
-            listener.prune(now, is_rejected, partial(self._gets_table, target))
+            may_be_rejected = self._delta.may_reject_listener(name)
+            has_rejection |= may_be_rejected
+            listener.prune(now, self._delta.rejects_listener(name), partial(self._gets_table, target))
             is_new = listener.resource is None
             listener.resource = room.encode(name, listener.state, listener.resource)
             if is_new and must_pause():
                 return None
             if name in layouts or listener.state.retired:
                 listeners[name] = listener.resource
-            filters.update((item.name, item) for item in listener.list_handovers(is_rejected))
+            filters.update((item.name, item) for item in listener.list_handovers(may_be_rejected))
             retired.setdefault(listener.state.layout.owner, []).extend(listener.state.retired)
         tables = target[ROUTES]
         for owner, chains in retired.items():

@@ -191,6 +191,8 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
         datacenter.create_token(name)
     assert datacenter.status("-wait").returncode == 0, datacenter.describe()
     datacenter.until(lambda: datacenter.list_passing() == datacenter.list_healthy() == set(PLANES))
+    time.sleep(2 * SCAN_INTERVAL)  # The agent reads all rules again when it saves them.
+    assert datacenter.status("-wait", "-timeout=20s").returncode == 0, datacenter.describe()
 
 
 def test_a_proxy_whose_token_has_lost_its_right_closes_at_a_denial_and_not_before(datacenter):
