@@ -431,6 +431,8 @@ class DeltaXdsStream:
     def _keep_all_but_closed(self) -> bool:
         """Leave Envoy what it has, except the listeners that the monitor has closed; returns whether there are any."""
         closed = self._links.list_closed(has_snapshots=False) if self._links is not None else _NO_NAMES
+        if closed and not self._closed and closed.isdisjoint(self.delta.list_held_listeners()):
+            return False  # They are gone already. After any response, a refused Envoy would reconnect without a pause.
         if closed and (closed != self._closed or self._version):
             self._closed, self._version = closed, 0
             self.delta.set_target(_NO_RESOURCES, _except(closed, lambda name: True))
