@@ -2,7 +2,9 @@
 
 import datetime
 import json
+import os
 import shlex
+import signal
 import sys
 import time
 from pathlib import Path
@@ -58,7 +60,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
         assert host2.type("lictor dashboard -prometheus") == job
         (watcher.home / "prometheus.yml").write_text(job)
         (watcher.home / "lictor-alerts.yml").write_text(rules)
-        assert "11 rules found" in watcher.type("promtool check config prometheus.yml")
+        assert "13 rules found" in watcher.type("promtool check config prometheus.yml")
 
         with Prometheus(tmp_path / "prometheus", job, rules, inside=watcher.host.inside) as prometheus:
             host4.type(f"lictor cluster join {host1.type('lictor cluster invite 2>/dev/null')}")
@@ -113,6 +115,18 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             assert summaries == ["dc1 has no current bundle for the trust domain corp.example"]
             host1.type("lictor config delete -kind=trust-domain -name=corp.example")
             prometheus.until(lambda: "LictorTrustBundleStale" not in dict(prometheus.list_alerts()))
+
+            for pid in host4.list_processes():
+                if Path(f"/proc/{pid}/comm").read_text() == "envoy\n":
+                    os.kill(pid, signal.SIGSTOP)
+            host1.type("lictor intention delete web api")
+            assert prometheus.wait_for_alert("LictorProxyOutdated") in (
+                ["Some proxies in dc1 are behind"],
+                ["Some proxies in dc1 are disconnected"],
+            )
+            assert prometheus.wait_for_alert("LictorProxyAdmitsDenied") == [
+                "A proxy in dc1 cannot be updated, and its rules admit a call that is denied"
+            ]
 
             host4.power_off()  # After `cluster stop` it would have left, and be no target.
             assert prometheus.wait_for_alert("LictorAgentDown") == ["The agent host4 cannot be scraped"]
