@@ -8,7 +8,7 @@ _IN_NAMESPACES = (
     *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
     *("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/service/", "/v1/agent/connect/ca/leaf/"),
     *("/v1/acl/", "/v1/config", "/v1/connect/intentions", "/v1/discovery-chain/", "/v1/operator/usage"),
-    *("/v1/agent/connect/authorize", "/v1/coordinate/update", "/v1/internal/ui/"),
+    *("/v1/agent/connect/authorize", "/v1/connect/proxies", "/v1/coordinate/update", "/v1/internal/ui/"),
 )
 _ONLY_IN_PARTITIONS = (
     *("/v1/agent/members", "/v1/agent/join/", "/v1/agent/force-leave/", "/v1/catalog/nodes", "/v1/coordinate/node"),

@@ -38,6 +38,7 @@ def test_a_row_in_a_namespace_may_have_a_partition() -> None:
     ("path", "expected"),
     [
         ("/v1/kv/{key}", {"ns", "X-Consul-Namespace", "partition"}),
+        ("/v1/connect/proxies", {"ns", "X-Consul-Namespace", "partition"}),
         ("/v1/query", {"ns", "X-Consul-Namespace", "partition"}),
         ("/v1/catalog/nodes", {"partition"}),
         ("/v1/status/leader", set()),

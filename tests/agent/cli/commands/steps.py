@@ -129,6 +129,7 @@ STEPS: list[tuple[str, int, str]] = [
     ("connect ca rotate-jwt-key -revoke -delay=1h", 1, r""),
     ("connect ca rotate-jwt-key now", 1, r""),
     ("connect status -service=unknown -format=json", 1, r""),
+    ("connect status -wait -namespace=unknown", 1, r""),
     ("connect ca trust-domains -format=json", 0, r"\[\]\n"),
     ("intention create -deny -meta=a=b api db", 0, r"Created: api => db \(deny\)\n"),
     ("intention create api db", 1, r""),
