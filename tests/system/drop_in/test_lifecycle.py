@@ -1,5 +1,6 @@
 """An agent's start, reloads and end, as its host sees them."""
 
+import contextlib
 import json
 import os
 import resource
@@ -33,16 +34,28 @@ def server(shared_lab):
     return shared_lab.start_server(ports={"sidecar_min_port": (port := free_ports(1)[0]), "sidecar_max_port": port + 1})
 
 
-@pytest.mark.parametrize("port", ["http", "grpc"])
-def test_silent_connections_are_probed(server, port):
-    with socket.create_connection(("127.0.0.1", server.ports[port])) as connection:
-        ends = [f"0100007F:{number:04X}" for number in (server.ports[port], connection.getsockname()[1])]
+def test_silent_http_connections_are_probed(server):
+    with socket.create_connection(("127.0.0.1", server.ports["http"])) as connection:
+        ends = [f"0100007F:{number:04X}" for number in (server.ports["http"], connection.getsockname()[1])]
 
         def has_keepalive_timer():
             rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
             return any(row[1:3] == ends and row[5].startswith("02:") for row in rows)
 
         server.until(has_keepalive_timer)
+
+
+def test_a_silent_grpc_client_is_pinged_and_then_dropped(lab):
+    server = lab.start_server(performance={"grpc_keepalive_interval": "1s", "grpc_keepalive_timeout": "1s"})
+    preface, empty_settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", bytes.fromhex("000000 04 00 00000000")
+    ping_header = bytes.fromhex("000008 06 00 00000000")
+    with socket.create_connection(("127.0.0.1", server.ports["grpc"]), timeout=60) as connection:
+        connection.sendall(preface + empty_settings)
+        received = b""
+        with contextlib.suppress(ConnectionResetError):
+            while data := connection.recv(4096):
+                received += data
+    assert ping_header in received
 
 
 def test_an_agent_that_retries_without_limit_is_ready_after_a_join_by_hand(lab, server):

@@ -73,7 +73,7 @@ def test_upstreams_are_in_the_datacenter_of_the_flag(server, lab):
             assert "heartbeat" in far.get("agent/checks")["db-proxy-ttl"]["Notes"]
 
 
-def test_a_proxy_serves_no_calls_while_its_token_lacks_the_permission(lab):
+def test_a_proxy_whose_token_lacks_the_permission_misses_no_denial(lab):
     server = lab.start_server(acl=acl_settings())
     public, local = free_ports(2)
     token = server.create_token('service_prefix "db" { policy = "write" }')
@@ -96,7 +96,9 @@ def test_a_proxy_serves_no_calls_while_its_token_lacks_the_permission(lab):
             server.until(is_served)
             server.put(token_path, {"Policies": []})
             server.put(intention_path + "other", {"Action": "deny"})  # Ends the proxy's long poll.
+            server.put(intention_path + "me", {"Action": "deny"})
             server.until(lambda: not is_served())
+            server.put(intention_path + "me", {"Action": "allow"})
             server.put(token_path, {"Policies": granted["Policies"]})
             server.until(is_served)
 

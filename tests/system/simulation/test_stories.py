@@ -69,4 +69,4 @@ def test_agents_without_gossip_outlast_single_faults_and_never_share_a_lock() ->
     ],
 )
 def test_broken_attachments_are_noticed(mutation: str, complaint: str) -> None:
-    assert complaint in play_attachments(2, f"import {mutation.rpartition('.')[0]}; {mutation}")
+    assert complaint in play_attachments(4, f"import {mutation.rpartition('.')[0]}; {mutation}")
