@@ -50,7 +50,7 @@ def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
 def _describe_harm(status: ProxyStatus) -> str:
     """Say what follows from a proxy's outdated rules."""
     if status.admits_denied:
-        return "admits a call that is denied" + (", so callers use other instances" if status.is_diverted else "")
+        return "admits a call that is denied" + (", so callers avoid it" if status.is_diverted else "")
     ports = status.closed_ports or ()
     numbers = ", ".join(map(str, ports))
     return f"has closed its port{'s' * (len(ports) > 1)} {numbers}, since its old rules admit a denied call"

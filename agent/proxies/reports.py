@@ -213,6 +213,7 @@ class ProxyInspector:
             problems=[*problems, *snapshot.problems] if snapshot is not None else [],
             refused=self._xds_server.problems.get(key, {}),
             has_earlier_listeners=self._xds_server.has_earlier_listeners(key),
+            may_lack_additions=self._xds_server.may_lack_additions(key),
             valid_before=snapshot.leaf.valid_before if snapshot is not None else 0.0,
             carries_bytes=not reads_http,
             redelivers=True,

@@ -132,6 +132,11 @@ class XdsServer:
         rejecting = [stream for stream in self.streams if LISTENER in stream.problems and key in stream.proxy_keys]
         return bool(rejecting) and all(stream.history.has_earlier_listeners() for stream in rejecting)
 
+    def may_lack_additions(self, key: ScopedID) -> bool:
+        """Return whether a proxy's Envoys reject listeners, and may lack an upstream or a right for that reason."""
+        rejecting = (stream for stream in self.streams if LISTENER in stream.problems and key in stream.proxy_keys)
+        return any(stream.history.may_lack_additions() for stream in rejecting)
+
     def translation_problems(self, key: ScopedID) -> list[str]:
         """Return what is withheld from a proxy's Envoys, and why."""
         streams = (stream for stream in self.streams if key in stream.proxy_keys)

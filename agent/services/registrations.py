@@ -41,6 +41,7 @@ from model.namespaces import Stored
 from model.scoped_ids import THE_NODE, ScopedID, check_key, owner_key, service_key
 from model.structs.catalog import CheckType, HealthCheck, IdentitySelector, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.proxy_status import OUTDATED_CHECK
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")
@@ -483,6 +484,8 @@ class Registrations:
         proxy = self.local.services[owner_key(check)].proxy
         if proxy is None or not proxy.destination_service_id or self._reads_http(owner_key(check)) is not None:
             return output
+        if ScopedID(OUTDATED_CHECK + check.service_id, check.namespace) in self.local.checks:
+            return output  # The proxy may be running, with its port closed.
         return add_advice(proxy.destination_service_id, output, check.namespace)
 
     def update_ttl_check(self, check_id: ScopedID, status: str, output: str) -> None:

@@ -15,5 +15,5 @@ def explain_status(row: Row) -> str:
     if ports := row["ClosedPorts"]:
         effects.append(f"closed {'ports' if len(ports) > 1 else 'port'} {', '.join(map(str, ports))}")
     if row["IsDiverted"]:
-        effects.append("callers use other instances")
+        effects.append("callers avoid it")
     return "; ".join(filter(None, (*effects, row["Reason"])))

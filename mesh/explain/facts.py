@@ -122,7 +122,8 @@ class ProxyState(Wire, frozen=True):
     One that `is_stalled` accepts connections, but completes no handshake. One that is not up to date has a `sync_state`
     with a `sync_reason`; those, `admits_denied` and `closed_ports` are as in `ProxyStatus`. One that `is_refused`
     goes on with its last configuration, since its token no longer works. One that `has_earlier_listeners` goes on
-    with those in place of all that it rejects.
+    with those in place of all that it rejects. One that `may_lack_additions` has not accepted a newer upstream or
+    right.
     """
 
     running: bool = False
@@ -136,6 +137,7 @@ class ProxyState(Wire, frozen=True):
     sync_state: Annotated[str, OMIT, WIRE_OMIT] = ""
     sync_reason: Annotated[str, OMIT, WIRE_OMIT] = ""
     has_earlier_listeners: Annotated[bool, OMIT, WIRE_OMIT] = False
+    may_lack_additions: Annotated[bool, OMIT, WIRE_OMIT] = False
     is_refused: Annotated[bool, OMIT, WIRE_OMIT] = False
     admits_denied: Annotated[bool, OMIT, WIRE_OMIT] = False
     closed_ports: Annotated[list[int] | None, OMIT, WIRE_OMIT] = None

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from mesh import naming
 from mesh.explain.facts import Call, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
-from mesh.explain.proxies import check_sync, choose_report
+from mesh.explain.proxies import check_sync, choose_report, describe_reason
 from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
@@ -129,6 +129,10 @@ def _explain_closed_port(row: CheckServiceNode, datacenter: str, cluster: Cluste
     if report is None or not report.state.closed_ports:
         return False
     check_sync(f"The proxy {proxy.id}", report.state, findings)
+    if not (report.state.running or report.state.is_refused):
+        text = f"The proxy {proxy.id} is not connected to the agent{describe_reason(report.state)}"
+        service_id = proxy.proxy.destination_service_id or proxy.id
+        findings.fault("proxy-not-running", text, ID=service_id, NAMESPACE=proxy.namespace)
     return True
 
 

@@ -66,7 +66,9 @@ def check_proxy(
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
     for kind, reason in (state.refused or {}).items():
         text = f"Envoy of {proxy_id} rejects a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
-        if kind.endswith("Listener") and state.has_earlier_listeners:
+        if kind.endswith("Listener") and state.has_earlier_listeners and state.may_lack_additions:
+            findings.hidden("envoy-refuses", f"{text}; the upstreams and rights that were added since may be missing")
+        elif kind.endswith("Listener") and state.has_earlier_listeners:
             findings.warn("envoy-refuses", f"{text}; it goes on with the earlier one")
         elif service in reason or (is_inbound and PUBLIC_LISTENER in reason):
             findings.fault("envoy-refuses", text)

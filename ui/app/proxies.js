@@ -15,7 +15,7 @@ const explain = ({ AdmitsDenied: admits, ClosedPorts: ports, IsDiverted: isDiver
   [
     admits && "admits a denied call",
     ports?.length && `closed ${ports.length > 1 ? "ports" : "port"} ${ports.join(", ")}`,
-    isDiverted && "callers use other instances",
+    isDiverted && "callers avoid it",
     why,
   ]
     .filter(Boolean)

@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from agent.proxies.monitoring.links import UP_TO_DATE, Observation, ProxyLink
-from agent.proxies.monitoring.records import REFUSAL_MEMORY, ProxyRecord
+from agent.proxies.monitoring.records import REFUSAL_MEMORY, ProxyRecord, combine_statuses
 from agent.proxies.monitoring.references import Reference
 from agent.proxies.monitoring.storage import RecordFile
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, Subject
@@ -185,16 +185,13 @@ class ProxyMonitor:
 
     def find_status(self, address: ProxyAddress) -> ProxyStatus | None:
         """Return the status of a registration; None if no proxy has connected for it."""
-        records = (record for record in self._by_address.get(address, ()) if not record.is_obsolete)
-        record = max(records, key=ProxyRecord.rank, default=None)
-        if record is None or not record.status.state:
+        if (combined := combine_statuses(self._by_address.get(address, ()))) is None:
             return None
+        record, status = combined
         for service in record.subject.further or ():
             if (service.id, service.namespace) == (address.id, address.namespace):
-                return replace(
-                    record.status, id=service.id, namespace=service.namespace, service=defaults_name(service)
-                )
-        return record.status
+                return replace(status, id=service.id, namespace=service.namespace, service=defaults_name(service))
+        return status
 
     def inspect(self, address: ProxyAddress) -> ProxyStatus | None:
         """Return the status of a registration as of now."""
@@ -265,6 +262,7 @@ class ProxyMonitor:
         elif not record.is_obsolete and self._has_successor(record):
             record.is_obsolete = True
             self.changes.advance()
+        self._note_second_process(record, now)
         if self._is_over(record, now):
             self._remove(record)
             return
@@ -297,6 +295,14 @@ class ProxyMonitor:
         """Return whether another client is served for the same registration, as after a new login."""
         others = self._by_address[_list_addresses(record)[0]]
         return any(other.links and other.status.state not in ("", SyncState.DISCONNECTED) for other in others)
+
+    def _note_second_process(self, record: ProxyRecord, now: float) -> None:
+        """Tell a process that runs beside its successor from one that has only changed its token."""
+        others = self._by_address[_list_addresses(record)[0]]
+        has_outlived = any(record.is_retrying_beside(other, now) for other in others)
+        if has_outlived != record.has_outlived_successor:
+            record.has_outlived_successor = has_outlived
+            self.changes.advance()
 
     def _is_over(self, record: ProxyRecord, now: float) -> bool:
         """Return whether a record can go: its proxy no longer connects, and it is obsolete or has no registration.

@@ -3,7 +3,7 @@
 import contextlib
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
@@ -19,8 +19,10 @@ from model.kinds import GATEWAY_KINDS
 from model.scoped_ids import ScopedID
 from model.structs.proxy_status import MAX_REASON, ProxyStatus, SyncState
 
-REFUSAL_MEMORY = 60.0
-"""Seconds for which a proxy counts as reachable after its token was refused; Envoy retries within half of that."""
+RETRY_TIME = 30.0
+"""Seconds within which an Envoy whose token was refused tries again."""
+REFUSAL_MEMORY = 2 * RETRY_TIME
+"""Seconds for which a proxy counts as reachable after its token was refused."""
 USUAL_DELAY = 1.5
 """Seconds for which a change may be under way while its proxy still counts as current."""
 _NOTHING: Mapping[str, int] = {}
@@ -32,7 +34,7 @@ class ProxyRecord:
     __slots__ = (
         *("awaited_index", "client", "closed", "excess_since", "held", "key", "label", "last_results", "links"),
         *("plane", "reference", "refusal", "seen_at", "status", "subject", "unsure_since", "under_way_since"),
-        *("catalog_entry", "is_obsolete", "is_in_review"),
+        *("catalog_entry", "is_obsolete", "is_in_review", "has_outlived_successor"),
     )
 
     def __init__(self, client: str, label: str, subject: Subject, plane: DataPlane, now: float) -> None:
@@ -52,6 +54,8 @@ class ProxyRecord:
         """When it last had a link."""
         self.is_obsolete = False
         """Whether it has been served elsewhere, or deregistered, since then. It is not reported until it returns."""
+        self.has_outlived_successor = False
+        """Whether it keeps trying with a refused token while another client is served: it is a second process."""
         self.is_in_review = False
         """Whether it has returned after an excess, and has not said yet which rules it has now."""
         self.closed = _NOTHING
@@ -108,6 +112,11 @@ class ProxyRecord:
     def is_refused(self, now: float) -> bool:
         """Return whether it keeps connecting with a token that is refused."""
         return self.refusal is not None and now < self.seen_at + REFUSAL_MEMORY
+
+    def is_retrying_beside(self, other: "ProxyRecord", now: float) -> bool:
+        """Return whether its token was refused lately, and since another record has had its link."""
+        was_just_refused = self.refusal is not None and now < self.seen_at + RETRY_TIME
+        return was_just_refused and other is not self and bool(other.links) and other.seen_at < self.seen_at
 
     def observe(self, now: float) -> Observation:
         """Return the state of its link, or of the lack of one."""
@@ -202,3 +211,28 @@ class ProxyRecord:
         if self.catalog_entry is not None:
             self.catalog_entry[1].close()
         self.reference = self.catalog_entry = self.unsure_since = self.excess_since = None
+
+
+def combine_statuses(records: Collection[ProxyRecord]) -> tuple[ProxyRecord, ProxyStatus] | None:
+    """Return the record that speaks for a registration, and the status of the registration; None if it has none.
+
+    Two processes may share its port, as after a failed hot restart. It is current only if both are.
+    """
+    main = max((record for record in records if not record.is_obsolete), key=ProxyRecord.rank, default=None)
+    if main is None or not main.status.state:
+        return None
+    status = main.status
+    for record in records:
+        own = record.status
+        is_running = bool(record.links) or record.has_outlived_successor
+        is_closed = own.is_diverted and not own.admits_denied
+        if record is main or not is_running or is_closed or not own.state or status.state != SyncState.CURRENT:
+            continue
+        if own.state == SyncState.CURRENT:
+            status = replace(status, index=min(status.index, own.index))
+        else:
+            # The reason for a rejection may quote configuration, and is hidden only in that state.
+            state = own.state if own.state == SyncState.REJECTING else SyncState.BEHIND.value
+            reason = f"a second process runs as this proxy, and is {own.state}: {own.reason}"
+            status = replace(status, state=state, reason=reason, since=own.since, admits_denied=own.admits_denied)
+    return main, status

@@ -13,7 +13,7 @@ from mesh import naming
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
-from mesh.envoy.retention.admissions import ListenerLayout
+from mesh.envoy.retention.admissions import ListenerLayout, find_allowed
 from mesh.envoy.retention.chains import handover_resource
 from mesh.envoy.retention.excess import ListenerRules, describe_opaque, is_opaque
 from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
@@ -306,6 +306,16 @@ class ChainHistory:
             name in self._listeners and self._listeners[name].accepted is not None and name not in removed
             for name in self._delta.list_rejected(LISTENER)
         )
+
+    def may_lack_additions(self) -> bool:
+        """Return whether Envoy has not accepted some new listener, or some new right for TCP."""
+        for listener in self._listeners.values():
+            if listener.accepted is None:
+                return True
+            chains = [(name, admission) for name, admission in listener.state.layout.chains if not admission.is_http]
+            if listener.accepted is not listener.state and find_allowed(chains, listener.accepted.layout)[1]:
+                return True
+        return False
 
     def list_closed_ports(self, owner: str) -> list[int]:
         """Return the ports of a proxy that admit no call, since Envoy rejects their new rules; 0 for a custom one."""

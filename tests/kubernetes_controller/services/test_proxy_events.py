@@ -81,8 +81,7 @@ def test_an_effect_on_calls_is_reported_at_once() -> None:
         world.add_pod(f"shop/{name}")
     world.run(1)
     assert world.events == {
-        "shop/a": "its proxy is disconnected: admits a denied call; "
-        "callers use other instances; it is connected to no server",
+        "shop/a": "its proxy is disconnected: admits a denied call; callers avoid it; it is connected to no server",
         "shop/b": "its proxy is disconnected: closed port 20000; it is connected to no server",
     }
 

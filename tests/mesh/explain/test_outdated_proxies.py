@@ -111,3 +111,20 @@ def test_the_rejection_of_the_callers_own_port_fails_no_call() -> None:
     world.state("client-1-sidecar-proxy", refused={"envoy.Listener": "public_listener:0.0.0.0:21000: no such filter"})
     explanation = world.explain()
     assert (explanation.works, problems(explanation)) == ("yes", {"envoy-refuses"})
+
+
+@pytest.mark.parametrize(("may_lack_additions", "works"), [(False, "yes"), (True, "unknown")])
+def test_an_earlier_listener_is_no_proof_for_a_newer_right(may_lack_additions: bool, works: str) -> None:
+    world = World()
+    refused = {"envoy.Listener": "public_listener:0.0.0.0:21000: no such file"}
+    world.state(
+        "db-1-sidecar-proxy", refused=refused, has_earlier_listeners=True, may_lack_additions=may_lack_additions
+    )
+    assert world.explain().works == works
+
+
+def test_a_proxy_that_has_ended_with_its_port_closed_has_to_be_started() -> None:
+    world = World()
+    world.check("db-1-sidecar-proxy", "service:db-1-sidecar-proxy:1")
+    world.state("db-1-sidecar-proxy", closed_ports=[21000], sync_state="disconnected", running=False)
+    assert problems(world.explain()) == {"proxy-closed", "proxy-not-running"}

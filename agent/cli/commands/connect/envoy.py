@@ -20,7 +20,13 @@ from agent.cli.commands.connect.envoy_admin import (
     reserve_address,
 )
 from agent.cli.commands.connect.envoy_grpc import GrpcPort, check_grpc_port, find_grpc_port
-from agent.cli.commands.connect.envoy_hot_restart import drain_options, next_epoch, parent_command, restart_options
+from agent.cli.commands.connect.envoy_hot_restart import (
+    drain_options,
+    is_running,
+    next_epoch,
+    parent_command,
+    restart_options,
+)
 from agent.cli.commands.connect.envoy_unit import UNIT_FLAGS, enable_unit
 from agent.cli.commands.connect.gateway import (
     GATEWAYS,
@@ -150,6 +156,12 @@ def _choose_admin(settings: Bootstrap, label: str, words: list[str]) -> Address:
         raise CommandError(
             f"An Envoy for {settings.service} is already running, with its admin interface at {format_admin(address)}. "
             "Taking over needs the same user, and hot restart in both: stop it first, or set -admin-bind to run another"
+        )
+    if is_running(label):
+        print(
+            f"Warning: an Envoy for {settings.service} is running that cannot be taken over, as after a replacement "
+            "that failed. The two will share their ports: stop the old one.",
+            file=sys.stderr,
         )
     return reserve_address()
 

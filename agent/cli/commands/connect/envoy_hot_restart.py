@@ -6,10 +6,12 @@ listening sockets of the old one, which then finishes its requests and exits.
 
 import hashlib
 import os
+import re
 import signal
 from collections.abc import Sequence
+from pathlib import Path
 
-from agent.cli.commands.connect.envoy_admin import fetch_server_info
+from agent.cli.commands.connect.envoy_admin import ADDRESSES, fetch_server_info
 from mesh.envoy.bootstrap.config import Address
 
 SHARED_MEMORY = "/dev/shm"
@@ -21,6 +23,9 @@ It is also the time after which a connection ends that is no longer allowed; see
 """
 PARENT_SHUTDOWN_SECONDS = 15
 """Seconds after which the old Envoy exits in any case."""
+_UNIX_SOCKETS = Path("/proc/net/unix")
+_PARENT_SOCKET = re.compile(r"@envoy_domain_socket_parent_(\d+)\d$", re.MULTILINE)
+"""The socket at which an Envoy awaits its successor: the base ID, and one digit for the epoch."""
 _SHELL = "/bin/sh"
 _PARENT_SCRIPT = """\
 "$@" & envoy=$!
@@ -59,6 +64,15 @@ def next_epoch(proxy_id: str, admin: Address) -> int:
         return 0
     epoch = running.get("restart_epoch", 0)
     return epoch + 1 if isinstance(epoch, int) else 0
+
+
+def is_running(proxy_id: str) -> bool:
+    """Return whether this user runs an Envoy for a proxy, also one whose admin interface a failed successor closed."""
+    try:
+        base_ids = set(_PARENT_SOCKET.findall(_UNIX_SOCKETS.read_text(errors="replace")))
+    except OSError:
+        return False
+    return any(_base_id(proxy_id, address) in base_ids for address in ADDRESSES)
 
 
 def parent_command(options: list[str]) -> list[str]:

@@ -47,7 +47,9 @@ def _read_next_token(flags: Flags, use: TokenUse, refused: str) -> str:
     The agent recognizes a refused proxy by its last valid token. With another, its ports could not be closed.
     """
     api = create_client(flags)
-    if api.token in ("", refused):
+    if not api.token:
+        raise CommandError("the token file is empty")
+    if api.token == refused:
         return refused
     permission = {"Resource": "service", "Segment": use.service, "Access": "write"}
     if use.namespace:

@@ -14,6 +14,7 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from http_client.api.proxy_statuses import PATH, Row, explain_status
 from model.go.durations import SECOND, format_duration
+from model.namespaces import ANY_NAMESPACE, split_namespace
 
 POLL_INTERVAL = 0.3
 _ABSENT = ("disconnected", "unknown")
@@ -26,7 +27,8 @@ def run(flags: Flags) -> int:
         raise CommandError("-skip-disconnected needs -wait")
     if flags["timeout"] <= 0:
         raise CommandError("-timeout must be positive")
-    api, params = create_client(flags), {"service": flags["service"]}
+    namespace, service = split_namespace(flags["service"])
+    api, params = _choose_namespace(create_client(flags), namespace, service), {"service": service}
     if flags["wait"]:
         return _wait(api, flags, params)
     listing = _fetch(api, params | {"outdated": flags["outdated"]})
@@ -35,6 +37,22 @@ def run(flags: Flags) -> int:
     _print_rows(listing["Proxies"])
     print(_summarize(listing))
     return 0
+
+
+def _choose_namespace(api: ApiClient, of_service: str, service: str) -> ApiClient:
+    """Return a client for the namespace that is named; for all of them if neither one nor a service is."""
+    if of_service:
+        return api.within(of_service)
+    if api.namespace or service:
+        return api
+    everywhere = api.within(ANY_NAMESPACE)
+    try:
+        everywhere.get(PATH, outdated=True)
+    except ApiError as error:
+        if error.status != 400:
+            raise
+        return api  # Namespaces are not enabled.
+    return everywhere
 
 
 def _wait(api: ApiClient, flags: Flags, params: dict[str, Any]) -> int:
@@ -76,6 +94,8 @@ def _fetch(api: ApiClient, params: dict[str, Any]) -> dict[str, Any]:
         raise CommandError("Error: this token may see none of the proxies: that needs service:read and node:read")
     if params["service"] and not listing["Total"]:
         raise CommandError(f"Error: {params['service']} has no proxy")
+    if params.get("confirm") and not listing["Total"] and api.namespace not in ("", ANY_NAMESPACE):
+        raise CommandError(f"Error: the namespace {api.namespace} has no proxy")
     return listing
 
 

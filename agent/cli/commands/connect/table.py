@@ -274,8 +274,9 @@ stop the Envoy afterwards. The exit code is 1 if calls are still open after the 
         ),
         """
 Lists the sidecars, gateways and gRPC programs of the datacenter as current, behind, rejecting, disconnected or unknown,
-with the time and the reason. It shows those whose service and node the token may read; -namespace='*' is for all
-namespaces. With -wait, it lists only those that are not current, and exits with 1 if any is left after the timeout.
+with the time and the reason. It shows those whose service and node the token may read, in all namespaces unless
+-namespace or -service is given.
+With -wait, it lists only those that are not current, and exits with 1 if any is left after the timeout.
 
     $ lictor connect status
     $ lictor intention create -deny web db && lictor connect status -wait -service=db

@@ -230,6 +230,18 @@ def test_the_rules_that_a_proxy_had_with_an_earlier_token_no_longer_count(datace
     assert datacenter.list_fields("AdmitsDenied", "IsDiverted") == {"tcp": (False, False)}
 
 
+def test_a_second_process_with_a_refused_token_is_not_hidden_by_a_current_one(datacenter):
+    datacenter.start("tcp")
+    datacenter.meshes[datacenter.client].envoy("second", "-sidecar-for=tcp", f"-token={ROOT}")
+    assert datacenter.status("-wait").returncode == 0
+    datacenter.delete_token("tcp")
+    datacenter.until(lambda: "a second process runs as this proxy" in datacenter.list_fields("Reason")["tcp"][0])
+    datacenter.allow("tcp")
+    assert datacenter.status("-wait").returncode == 0, datacenter.describe()
+    assert not any(datacenter.passes("tcp") for _ in range(20))
+    assert datacenter.list_healthy() == {"tcp"}
+
+
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
     relays = {"tcp": Relay(datacenter.client.ports["grpc"]), "pod": Relay(datacenter.server.ports["grpc"])}
     datacenter.start("tcp", "pod", "http", grpc_ports={name: relay.port for name, relay in relays.items()})

@@ -189,6 +189,16 @@ def test_a_rejection_alone_leaves_connections_open_and_explain_tells_it_from_a_c
     until(lambda: "has closed port" in agent.cli("explain", "-path=/public", "till", "stock").stdout)
 
 
+def test_explain_does_not_promise_a_right_that_envoy_has_rejected(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "tcp")
+    shop.allow("audit")
+    until(lambda: not shop.passes("till"))
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    shop.allow("audit", "till")
+    until(lambda: "that were added since may be missing" in agent.cli("explain", "till", "stock").stdout)
+    assert agent.cli("explain", "till", "stock").returncode != 0 and not shop.passes("till")
+
+
 def test_a_rejected_route_table_refuses_all_only_once_a_right_is_taken_away(agent, mesh):
     shop = Shop(agent, mesh, "http")
     shop.override("route", "/request_headers_to_remove", [":path"])

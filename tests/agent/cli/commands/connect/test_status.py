@@ -17,7 +17,7 @@ def list_requested_indexes(monkeypatch, *rows_by_request):
         index = params.get("min-index") or 10 * len(requested)
         return {"Proxies": rows_by_request[len(requested) - 1], "Total": 2, "Index": index, "IsFiltered": False}
 
-    assert status._wait(SimpleNamespace(call=call), FLAGS, {"service": ""}) == 0
+    assert status._wait(SimpleNamespace(call=call, namespace=""), FLAGS, {"service": ""}) == 0
     return requested
 
 
