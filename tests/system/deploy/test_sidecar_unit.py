@@ -88,3 +88,19 @@ def test_envoy_outlives_its_shell_and_can_be_replaced(terminal: Terminal) -> Non
     terminal.type(f"{envoy} >second.log 2>&1 &")
     type_until_seen(terminal, info, '"restart_epoch": 1')
     assert "SIGTERM" in terminal.type("kill $!; wait $!; cat second.log")
+
+
+def test_an_envoy_that_a_failed_successor_has_left_behind_is_named(terminal: Terminal) -> None:
+    envoy = "lictor connect envoy -sidecar-for"
+    terminal.type(f"{envoy} shop >first.log 2>&1 & first=$!")
+    type_until_seen(terminal, "curl -s 127.0.0.1:19000/ready", "LIVE")
+    assert "missing/admin.log" in terminal.type(f"{envoy} shop -admin-access-log-path=missing/admin.log || true")
+    terminal.type(f"{envoy} shop >second.log 2>&1 & second=$!")
+    type_until_seen(terminal, "cat second.log", "an Envoy for shop is running that cannot be taken over")
+    type_until_seen(terminal, "curl -s 127.0.0.1:19001/ready", "LIVE")
+
+    terminal.type(f"{envoy} web >other.log 2>&1 &")
+    type_until_seen(terminal, "curl -s 127.0.0.1:19002/ready", "LIVE")
+    terminal.type(f"kill $first $second; wait $first $second; {envoy} shop >third.log 2>&1 &")
+    type_until_seen(terminal, "curl -s 127.0.0.1:19000/ready", "LIVE")
+    assert "cannot be taken over" not in terminal.type("cat first.log other.log third.log")

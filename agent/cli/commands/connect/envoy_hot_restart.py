@@ -24,8 +24,8 @@ It is also the time after which a connection ends that is no longer allowed; see
 PARENT_SHUTDOWN_SECONDS = 15
 """Seconds after which the old Envoy exits in any case."""
 _UNIX_SOCKETS = Path("/proc/net/unix")
-_PARENT_SOCKET = re.compile(r"@envoy_domain_socket_parent_(\d+)\d$", re.MULTILINE)
-"""The socket at which an Envoy awaits its successor: the base ID, and one digit for the epoch."""
+_PARENT_SOCKET = re.compile(r"@envoy_domain_socket_parent_(\d+)\d@*$", re.MULTILINE)
+"""The socket at which an Envoy awaits its successor: the base ID, one digit for the epoch, and padding."""
 _SHELL = "/bin/sh"
 _PARENT_SCRIPT = """\
 "$@" & envoy=$!

@@ -1,7 +1,7 @@
 import pytest
 
 from agent.proxies.monitoring.links import observe_refusal
-from agent.proxies.monitoring.records import ProxyRecord
+from agent.proxies.monitoring.records import ProxyRecord, combine_statuses
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, Subject
 from mesh.envoy.retention.excess import describe_opaque
 from model.structs.catalog import NodeService
@@ -63,3 +63,27 @@ def test_a_removal_that_was_never_delivered_is_dropped_once_the_caller_is_allowe
     record = closed_record(held)
     record.act(observe_refusal("ACL not found"), record.compare(OLD, 30.0), 30.0)
     assert bool(record.closed) == stays_closed
+
+
+def record_with(is_linked=True, has_outlived_successor=False, **status):
+    record = ProxyRecord("client", "", Subject(NodeService(id="db-proxy")), DataPlane(PlaneKind.ENVOY), 0.0)
+    record.links = [Link(OLD)] if is_linked else []
+    record.has_outlived_successor, record.status = has_outlived_successor, ProxyStatus(**status)
+    return record
+
+
+@pytest.mark.parametrize(
+    ("second", "state", "index"),
+    [
+        (record_with(state="current", index=7), "current", 7),
+        (record_with(state="behind"), "behind", 9),
+        (record_with(state="rejecting"), "rejecting", 9),
+        (record_with(False, state="disconnected"), "current", 9),
+        (record_with(False, True, state="disconnected"), "behind", 9),
+        (record_with(False, True, state="disconnected", is_diverted=True, admits_denied=True), "behind", 9),
+        (record_with(False, True, state="disconnected", is_diverted=True, closed_ports=[20000]), "current", 9),
+    ],
+)
+def test_a_registration_is_current_only_if_every_process_with_an_open_port_is(second, state, index):
+    _, status = combine_statuses([record_with(state="current", index=9), second])
+    assert (status.state, status.index) == (state, index)
