@@ -105,6 +105,11 @@ def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
     return count_problem(counts) or next(iter(problems), "")
 
 
+def is_discovery_url(uri: str) -> bool:
+    """Return whether a URI is that of an OpenID configuration. Agents fetch it, so it must lead to no other path."""
+    return uri.endswith(DISCOVERY_PATH) and "?" not in uri and "#" not in uri
+
+
 def cache_duration(keys: jwt.RemoteJWKS) -> int:
     """Return the nanoseconds for which proxies keep keys; 0 for the default.
 

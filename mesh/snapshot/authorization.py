@@ -7,7 +7,7 @@ import msgspec
 
 from mesh import naming
 from mesh.computed_headers import Claim, Port, parse_header
-from mesh.entries.jwt_providers import DISCOVERY_PATH, provider_problem
+from mesh.entries.jwt_providers import is_discovery_url, provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
 from mesh.policies.rules import derive, named_ports, with_early_denials, with_loose_claims, with_policies
@@ -38,7 +38,7 @@ def compose_authorization(
     """
     workload = workload_of(draft.service)
     rules, has_namespaces, entries, audit_rules = draft.rules(workload or Workload(service, namespace))
-    provider_names = tuple(dict.fromkeys(name for rule in rules for name in _provider_names(rule)))
+    provider_names = tuple(dict.fromkeys(name for rule in rules for name in list_providers(rule)))
     providers = tuple(compose_provider(draft, name) for name in sorted({*provider_names, *validated}))
     is_ordered = len(provider_names) > 1 and draft.has_gate(STRICT_INTENTIONS, if_unknown=True)
     if provider_names and not draft.has_gate(STRICT_INTENTIONS, if_unknown=True):
@@ -182,7 +182,7 @@ def _resolve_ports(permission: Permission, number: int) -> Permission | None:
     return msgspec.structs.replace(permission, match=msgspec.structs.replace(permission.match, headers=tuple(headers)))
 
 
-def _provider_names(rule: Rule) -> Iterator[str]:
+def list_providers(rule: Rule) -> Iterator[str]:
     """Yield the providers whose tokens a rule depends on, in the order in which Consul tries them."""
     for permission in rule.permissions:
         yield from (requirement.provider for requirement in permission.jwt)
@@ -208,14 +208,9 @@ def compose_provider(draft: Draft, name: str) -> JwtProvider:
         reason = "CaCertificateProviderInstance has no effect, as Envoy knows no certificate providers"
         draft.add_problem(f"the jwt-provider {name}: {reason}; using the system's CA certificates")
     # Until the address is known, Envoy finds no keys at that of the configuration, so no token is valid.
-    if keys is not None and _is_discovery_url(keys.uri) and (address := draft.require(KeysAddress(keys.uri))):
+    if keys is not None and is_discovery_url(keys.uri) and (address := draft.require(KeysAddress(keys.uri))):
         entry = msgspec.structs.replace(
             entry, json_web_key_set=JSONWebKeySet(remote=msgspec.structs.replace(keys, uri=address))
         )
     definition = msgspec.structs.replace(entry, hash=0, create_index=0, modify_index=0)
     return JwtProvider(name, json.dumps(to_json(definition), sort_keys=True))
-
-
-def _is_discovery_url(uri: str) -> bool:
-    """Agents fetch it, so it must not lead to any other path."""
-    return uri.endswith(DISCOVERY_PATH) and "?" not in uri and "#" not in uri

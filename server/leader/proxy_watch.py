@@ -15,12 +15,15 @@ from mesh.policies.authorization import Authorization
 from mesh.policies.revocation import may_revoke
 from mesh.services.central_defaults import defaults_name
 from mesh.services.labels import KUBERNETES_NAMESPACE, POD_UID
+from mesh.snapshot.authorization import list_providers
 from mesh.snapshot.dependencies import Intentions, Rules
 from model.commands import CommandType
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.names import NodeName, ServiceName
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
+from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.proxy_status import (
     OUTDATED_CHECK,
     REPORT_QUERY,
@@ -54,6 +57,7 @@ class ProxyWatch:
         """By agent: when it may be asked again, the pause before that, and the index that it was asked for."""
         self._rules: dict[Intentions, Rules] = {}
         self._rules_index = -1
+        self._providers: dict[str, JWTProviderConfigEntry] = {}
         self._looked_at = self._table.clock()
         self._revoked_at: dict[Intentions, float] = {}
         """For the services of Pods, when a right may last have been taken away."""
@@ -154,16 +158,24 @@ class ProxyWatch:
         index, self._rules_index = self._rules_index, context.fsm.store.config_entries.index
         self._rules = {key: rules for key, rules in self._rules.items() if key in services}
         self._revoked_at = {key: time for key, time in self._revoked_at.items() if key in services}
+        changed_providers = self._follow_providers()
         for key in services if index != self._rules_index else services - self._rules.keys():
             args = key.args(context.fsm.store.namespaces.enabled)
             args = msgspec.structs.replace(args, token=context.management_secret, allow_stale=True)
             with contextlib.suppress(RpcError):  # Its namespace may be gone.
                 later = key.extract(await context.call(key.method, args))
-                if _takes_right_away(key, self._rules.get(key, later), later):
+                earlier = self._rules.get(key, later)
+                if _takes_right_away(key, earlier, later) or _uses_providers(earlier, changed_providers):
                     self._revoked_at[key] = self._table.clock()
                 self._rules[key] = later
             if slices.is_over:
                 await slices.pause()
+
+    def _follow_providers(self) -> set[str]:
+        """Return the names, in lower case, of the JWT providers that have changed or gone since the last call."""
+        entries = self._context.fsm.store.config_entries.rows_of_kind(EntryKind.JWT_PROVIDER, None)
+        earlier, self._providers = self._providers, {entry.name.lower(): entry for entry in entries}
+        return {name for name, entry in earlier.items() if self._providers.get(name) != entry}
 
     # Checks
 
@@ -189,6 +201,15 @@ class ProxyWatch:
                 skip_node_update=True,
             )
             await propose(context, CommandType.REGISTER, request)
+
+
+def _uses_providers(rules: Rules, providers: set[str]) -> bool:
+    """Return whether some rules depend on one of some JWT providers, whose names are in lower case."""
+    if not providers:
+        return False
+    names = [name for rule in rules.ordered for name in list_providers(rule)]
+    names += (name for policy in rules.policies for name in policy.jwt_providers or ())
+    return any(name.lower() in providers for name in names)
 
 
 def _takes_right_away(key: Intentions, earlier: Rules, later: Rules) -> bool:

@@ -9,6 +9,7 @@ from mesh.envoy.system_roots import CERTIFICATE
 from mesh.naming import LOCAL_GATEWAY_STATS, PASSTHROUGH_CLUSTER, POD_ADDRESS_STATS, outbound_stats, owned_name
 from mesh.policies.authorization import Authorization
 from mesh.policies.revocation import describe_issuer, may_revoke
+from mesh.policies.token_keys import TokenKey, is_key_withdrawn, list_token_keys
 from mesh.requests import Normalization, Part, RequestMatch, Route
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy, UdpTunnel
@@ -64,6 +65,8 @@ class Admission(Part, frozen=True):
     """Whether it has the filters for the rules in its table. An ingress gateway has them only while it has policies."""
     normalization: Normalization = Normalization()
     """What happens to a request before those rules see it."""
+    token_keys: tuple[TokenKey, ...] = ()
+    """These matter only for new requests; see `withdraws_keys`."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -175,6 +178,7 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
         table, routes = _table_of(proxy, tables), tuple[RouteAccess, ...]()
         if listener.direction == "outbound":  # A gateway's hosts move between its chains as certificates come and go.
             purposes, routes = (*purposes, f"{table.name} {tls is None}"), _list_route_access(table)
+        providers = table.authorization.providers if table.authorization is not None else ()
         return Admission(
             purposes,
             True,
@@ -187,6 +191,7 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
             relayed_names=chain.relayed_names,
             applies_rules=proxy.authorized or proxy.tokens,
             normalization=proxy.normalization,
+            token_keys=list_token_keys((*providers, *table.providers)),
         )
     if isinstance(proxy, UdpTunnel):
         guards.append(f"failing {proxy.is_failing}")
@@ -271,6 +276,15 @@ def find_allowed(chains: Iterable[tuple[str, Admission]], layout: ListenerLayout
         elif not admission.is_delegated:
             has_revoked = True
     return allowed, has_revoked
+
+
+def withdraws_keys(earlier: ListenerLayout, later: ListenerLayout) -> bool:
+    """Return whether a listener accepts tokens that are signed with a key which its successor lacks."""
+
+    def collect(layout: ListenerLayout) -> set[TokenKey]:
+        return {key for _, admission in layout.chains for key in admission.token_keys}
+
+    return is_key_withdrawn(collect(earlier), collect(later))
 
 
 def admits_all(earlier: Admission, later: Admission) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions, find_allowed
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions, find_allowed, withdraws_keys
 from mesh.snapshot.parts import Snapshot
 
 ListenerRules = Mapping[str, ListenerLayout]
@@ -42,6 +42,11 @@ def list_excessive(held: ListenerRules, wanted: ListenerRules, is_gateway: bool)
         if not successors and not is_gateway and layout.role.startswith("outbound"):
             continue
         successors = [other for other in successors if other.port == layout.port] or successors
-        if layout.chains and all(find_allowed(layout.chains, successor)[1] for successor in successors):
+        if layout.chains and all(_admits_more(layout, successor) for successor in successors):
             excessive.append(name)
     return excessive
+
+
+def _admits_more(held: ListenerLayout, wanted: ListenerLayout) -> bool:
+    _, has_revoked = find_allowed(held.chains, wanted)
+    return has_revoked or withdraws_keys(held, wanted)

@@ -13,7 +13,7 @@ from mesh import naming
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
-from mesh.envoy.retention.admissions import ListenerLayout, find_allowed
+from mesh.envoy.retention.admissions import ListenerLayout, find_allowed, withdraws_keys
 from mesh.envoy.retention.chains import handover_resource
 from mesh.envoy.retention.excess import ListenerRules, describe_opaque, is_opaque
 from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
@@ -435,12 +435,13 @@ class ChainHistory:
         transition = change_listener(listener.state if listener else None, self._epochs[name], layout, body)
         # Envoy may have a version of a listener that has no history.
         may_revoke = layout.decides_access if listener is None else transition.epoch != self._epochs[name]
+        is_denial = may_revoke or (listener is not None and withdraws_keys(listener.state.layout, layout))
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
         # After a reconnect, only the version of Envoy's listener tells what its routes have admitted.
-        if may_revoke or (transition.changes_tables and not self._listeners[name].lacks_substitute):
+        if is_denial or (transition.changes_tables and not self._listeners[name].lacks_substitute):
             substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch, self._key)
-            self._delta.announce_revocation(LISTENER, name, substitute, is_urgent=may_revoke)
+            self._delta.announce_revocation(LISTENER, name, substitute, is_urgent=is_denial)
         if may_revoke:
             self._announce_tables(layout)
 

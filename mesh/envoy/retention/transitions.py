@@ -6,7 +6,7 @@ from weakref import WeakValueDictionary, ref
 
 import msgspec
 
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, find_allowed
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, find_allowed, withdraws_keys
 from mesh.envoy.retention.guards import list_http_guards
 from mesh.envoy.retention.state import ListenerState, RetiredChain, split_chains
 from mesh.policies.authorization import Authorization
@@ -64,7 +64,7 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     Its chains get a new epoch, unless the rejected state has kept them. Their open connections then end, and the
     callers that are still allowed can go on.
     """
-    if not accepted.body or accepted.successor:
+    if not accepted.body or accepted.successor or withdraws_keys(accepted.layout, rejected.layout):
         return None
     tables, kept, chains = _describe_tables(rejected.layout), dict(list_chains(rejected)), []
     for chain, admission in accepted.layout.chains:

@@ -746,6 +746,20 @@ async def list_excess(envoy, held, **entry):
     return [name.partition(":")[0] for name in excess]
 
 
+async def test_a_withdrawn_key_makes_the_presented_rules_excessive_but_a_delivered_one_does_not():
+    envoy = await start("http")
+    await envoy.write(**issuer("okta")[0])
+    sources, required = [{"Name": "shop", "Action": "allow"}], {"Providers": [{"Name": "okta"}]}
+    await envoy.write(Kind="service-intentions", Name="web", Sources=sources, JWT=required)
+    await envoy.update()
+    await envoy.write(**issuer("okta")[0])  # The chain with the first key is retired.
+    await envoy.update()
+    envoy.reconnect()
+    held = envoy.history.list_held("", is_trusted=False)
+    assert not await list_excess(envoy, held, **LOGS)
+    assert await list_excess(envoy, held, **issuer("okta")[0]) == ["public_listener"]
+
+
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 async def test_only_a_denial_makes_the_presented_rules_excessive(protocol):
     envoy = await start(protocol)

@@ -8,7 +8,8 @@ from eventloop.tasks import Tasks
 from model.structs.acl import ACLNodeIdentity
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService
 from model.structs.config_entries import LinkedService, ServiceIntentionsConfigEntry, TerminatingGatewayConfigEntry
-from model.structs.intentions import SourceIntention
+from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequirement, SourceIntention
+from model.structs.jwt import JSONWebKeySet, JWTProviderConfigEntry, LocalJWKS
 from model.structs.proxy_status import ProxyAddress, ProxyStatus
 from server.leader.proxy_watch import UNHEARD_TIMEOUT, ProxyWatch
 from server.query.context import ServerMember
@@ -99,6 +100,32 @@ async def test_a_pod_that_was_lost_with_its_server_is_diverted_by_a_later_denial
     await leader.report("s2", {"state": "current"})
     await leader.look()
     assert not leader.is_diverted
+
+
+@pytest.mark.parametrize(("changed", "is_diverted"), [("okta", True), ("other", False)])
+async def test_a_lost_pod_is_diverted_by_new_keys_of_its_provider(leader, changed, is_diverted):
+    async def write(entry):
+        await leader.server.call("ConfigEntry.Apply", op="upsert", entry=entry, token=ROOT)
+
+    async def write_keys(name, filename):
+        keys = JSONWebKeySet(local=LocalJWKS(filename=filename))
+        await write(JWTProviderConfigEntry(kind="jwt-provider", name=name, issuer=name, json_web_key_set=keys))
+
+    await write_keys("okta", "/old")
+    await write_keys("other", "/old")
+    required = IntentionJWTRequirement(providers=[IntentionJWTProvider(name="okta")])
+    sources = [SourceIntention(name="shop", action="allow")]
+    await write(ServiceIntentionsConfigEntry(kind="service-intentions", name="web", sources=sources, jwt=required))
+    await leader.report("s1", {"state": "current"})
+    await leader.look()
+    leader.server.now += 1
+    await write_keys(changed, "/new")
+    await leader.set_alive("s1", False)
+    for seconds in (1, UNHEARD_TIMEOUT, 1):
+        leader.server.now += seconds
+        await leader.report("s2")
+        await leader.look()
+    assert leader.is_diverted == is_diverted
 
 
 async def test_a_proxy_is_behind_until_it_has_confirmed_the_index(leader):

@@ -13,6 +13,7 @@ from contextlib import closing
 import pytest
 
 from mesh.envoy.retention.state import MAX_BODY
+from tests.mesh.envoy.issuer import issuer
 from tests.support.mesh import Mesh, ask
 from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
@@ -55,9 +56,9 @@ class Shop:
         sources = [{"Name": name, "Action": "allow"} for name in names]
         self.write("service-intentions", "stock", Sources=[*sources, {"Name": "*", "Action": "deny"}])
 
-    def passes(self, caller):
+    def passes(self, caller, **headers):
         try:
-            return ask(self.ports[caller]) == (200, "stock")
+            return ask(self.ports[caller], **headers) == (200, "stock")
         except (OSError, http.client.HTTPException):
             return False
 
@@ -187,6 +188,22 @@ def test_a_rejection_alone_leaves_connections_open_and_explain_tells_it_from_a_c
     permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/public"}}]
     shop.write("service-intentions", "stock", Sources=[{"Name": "till", "Permissions": permissions}])
     until(lambda: "has closed port" in agent.cli("explain", "-path=/public", "till", "stock").stdout)
+
+
+def test_a_rejected_listener_does_not_go_on_with_a_withdrawn_key(agent, mesh, tmp_path):
+    shop = Shop(agent, mesh, "http")
+    (provider, sign), (successor, sign_anew) = issuer("okta"), issuer("okta")
+    agent.json("PUT", "/v1/config", provider)
+    sources, required = [{"Name": "till", "Action": "allow"}], {"Providers": [{"Name": "okta"}]}
+    shop.write("service-intentions", "stock", Sources=sources, JWT=required)
+    until(lambda: shop.keeps("till", False) and shop.passes("till", authorization=sign()))
+    shop.break_logs(tmp_path / "missing" / "calls.log")
+    assert shop.passes("till", authorization=sign())
+
+    agent.json("PUT", "/v1/config", successor)
+    until(lambda: not any(shop.passes("till", authorization=sign()) for _ in range(20)))
+    (tmp_path / "missing").mkdir()
+    until(lambda: shop.passes("till", authorization=sign_anew()), 60)
 
 
 def test_explain_does_not_promise_a_right_that_envoy_has_rejected(agent, mesh, tmp_path):
