@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -63,7 +64,11 @@ def read_api_config(flags: Mapping[str, Any], environment: Mapping[str, str] = o
     default_address = stored.address if stored and not is_secure else "127.0.0.1:8500"
     address = _parse_address(read("http-addr", "CONSUL_HTTP_ADDR") or default_address, is_secure)
     token_file = find_token_file(flags, environment)
-    token = _read_token(token_file) or read("token", "CONSUL_HTTP_TOKEN")
+    token = read_token_file(token_file)
+    if not token:
+        token = read("token", "CONSUL_HTTP_TOKEN")
+        if token_file:
+            _warn_of_empty_file(token_file, has_other_token=bool(token))
     # An empty token file asks for no token; a script's failed login must not act with the stored one.
     if stored and not token and not token_file and str(address) == stored.address:
         token = stored.secret
@@ -102,7 +107,15 @@ def find_token_file(flags: Mapping[str, Any], environment: Mapping[str, str] = o
     return flags.get("token-file") or ("" if flags.get("token") else environment.get("CONSUL_HTTP_TOKEN_FILE", ""))
 
 
-def _read_token(file: str) -> str:
+@functools.cache
+def _warn_of_empty_file(file: str, has_other_token: bool) -> None:
+    """Warn only once, although a command may create several clients."""
+    effect = "the token of -token or CONSUL_HTTP_TOKEN is used" if has_other_token else "no token is sent"
+    print(f"Warning: the token file {file} is empty, so {effect}.", file=sys.stderr)
+
+
+def read_token_file(file: str) -> str:
+    """Return the token in a file; "" if no file is named. Raises CommandError."""
     if not file:
         return ""
     path = Path(file)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from agent.cli.client import create_client, find_token_file
+from agent.cli.client import create_client, find_token_file, read_token_file
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from http_client.api.blocking import ApiClient
@@ -46,9 +46,10 @@ def _read_next_token(flags: Flags, use: TokenUse, refused: str) -> str:
 
     The agent recognizes a refused proxy by its last valid token. With another, its ports could not be closed.
     """
-    api = create_client(flags)
-    if not api.token:
+    token = read_token_file(find_token_file(flags.values))
+    if not token:  # The client would turn to the token in the environment, which may have more rights.
         raise CommandError("the token file is empty")
+    api = create_client(flags).with_token(token)
     if api.token == refused:
         return refused
     permission = {"Resource": "service", "Segment": use.service, "Access": "write"}
