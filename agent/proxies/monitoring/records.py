@@ -216,7 +216,8 @@ class ProxyRecord:
 def combine_statuses(records: Collection[ProxyRecord]) -> tuple[ProxyRecord, ProxyStatus] | None:
     """Return the record that speaks for a registration, and the status of the registration; None if it has none.
 
-    Two processes may share its port, as after a failed hot restart. It is current only if both are.
+    Two processes may share its port, as after a failed hot restart. It is current only if both are: even a port
+    that has been closed serves its open connections for a few more seconds.
     """
     main = max((record for record in records if not record.is_obsolete), key=ProxyRecord.rank, default=None)
     if main is None or not main.status.state:
@@ -225,8 +226,7 @@ def combine_statuses(records: Collection[ProxyRecord]) -> tuple[ProxyRecord, Pro
     for record in records:
         own = record.status
         is_running = bool(record.links) or record.has_outlived_successor
-        is_closed = own.is_diverted and not own.admits_denied
-        if record is main or not is_running or is_closed or not own.state or status.state != SyncState.CURRENT:
+        if record is main or not is_running or not own.state or status.state != SyncState.CURRENT:
             continue
         if own.state == SyncState.CURRENT:
             status = replace(status, index=min(status.index, own.index))

@@ -11,6 +11,7 @@ from mesh.services.central_defaults import defaults_name
 from mesh.services.labels import POD_UID
 from mesh.services.native import GRPC_NATIVE, is_grpc_program
 from mesh.services.sleep import is_stand_in
+from model.acl.authorizer import Authorizer
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.kinds import CRITICAL, PROXY_KINDS, SERF_HEALTH
@@ -110,7 +111,15 @@ async def list_statuses(context: Context, args: ProxyStatusQuery) -> ProxyStatus
         if not args.only_outdated or status.state != SyncState.CURRENT:
             rows.append(replace(status, namespace=shown(item.key[2])))
     rows.sort(key=lambda status: (status.namespace, status.service, status.node, status.id))
-    return ProxyStatusList(rows, total, index, is_filtered and not is_foreign(namespace, authz))
+    if is_foreign(namespace, authz) and not _reads_all(authz, args.service):
+        is_filtered = True  # The flag must not tell what exists there.
+    return ProxyStatusList(rows, total, index, is_filtered)
+
+
+def _reads_all(authz: Authorizer, service: str) -> bool:
+    """Return whether a token may see the proxies of a service, or of all services, on any node."""
+    reads_services = authz.service_read(service) if service else authz.allowed_every("service", "read")
+    return reads_services and authz.allowed_every("node", "read")
 
 
 _KINDS = (*PROXY_KINDS, GRPC_NATIVE)

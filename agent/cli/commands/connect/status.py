@@ -92,8 +92,14 @@ def _fetch(api: ApiClient, params: dict[str, Any]) -> dict[str, Any]:
     listing: dict[str, Any] = api.call("GET", PATH, {name: value for name, value in params.items() if value})
     if listing["IsFiltered"] and not listing["Total"]:
         raise CommandError("Error: this token may see none of the proxies: that needs service:read and node:read")
+    if listing["IsFiltered"] and params.get("confirm"):
+        raise CommandError(
+            "Error: some proxies may be hidden from this token, so it cannot confirm a change. "
+            "Give it service:read and node:read for all, or wait for fewer with -service or -namespace"
+        )
     if params["service"] and not listing["Total"]:
-        raise CommandError(f"Error: {params['service']} has no proxy")
+        place = f" in the namespace {api.namespace}" if api.namespace not in ("", ANY_NAMESPACE) else ""
+        raise CommandError(f"Error: {params['service']} has no proxy{place}")
     if params.get("confirm") and not listing["Total"] and api.namespace not in ("", ANY_NAMESPACE):
         raise CommandError(f"Error: the namespace {api.namespace} has no proxy")
     return listing

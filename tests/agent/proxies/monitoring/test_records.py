@@ -81,9 +81,9 @@ def record_with(is_linked=True, has_outlived_successor=False, **status):
         (record_with(False, state="disconnected"), "current", 9),
         (record_with(False, True, state="disconnected"), "behind", 9),
         (record_with(False, True, state="disconnected", is_diverted=True, admits_denied=True), "behind", 9),
-        (record_with(False, True, state="disconnected", is_diverted=True, closed_ports=[20000]), "current", 9),
+        (record_with(False, True, state="disconnected", is_diverted=True, closed_ports=[20000]), "behind", 9),
     ],
 )
-def test_a_registration_is_current_only_if_every_process_with_an_open_port_is(second, state, index):
+def test_a_registration_is_current_only_if_every_process_is(second, state, index):
     _, status = combine_statuses([record_with(state="current", index=9), second])
     assert (status.state, status.index) == (state, index)

@@ -237,9 +237,11 @@ def test_a_second_process_with_a_refused_token_is_not_hidden_by_a_current_one(da
     datacenter.delete_token("tcp")
     datacenter.until(lambda: "a second process runs as this proxy" in datacenter.list_fields("Reason")["tcp"][0])
     datacenter.allow("tcp")
-    assert datacenter.status("-wait").returncode == 0, datacenter.describe()
-    assert not any(datacenter.passes("tcp") for _ in range(20))
+    datacenter.until(lambda: not any(datacenter.passes("tcp") for _ in range(20)))
+    assert datacenter.status("-wait", "-timeout=3s").returncode == 1
     assert datacenter.list_healthy() == {"tcp"}
+    datacenter.meshes[datacenter.client].envoys["tcp"].terminate()
+    assert datacenter.status("-wait", "-timeout=90s").returncode == 0, datacenter.describe()
 
 
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
@@ -321,6 +323,23 @@ def test_waiting_ends_only_once_every_proxy_has_the_change(datacenter):
     datacenter.built_in.kill()  # For its agent, that is like a lost connection.
     datacenter.allow("built-in", "till")
     assert datacenter.status("-wait", "-service=built-in", "-timeout=3s").returncode == 1
+
+
+def test_a_token_confirms_no_change_for_proxies_that_may_be_hidden_from_it(datacenter):
+    def wait(name, rules, *flags):
+        datacenter.put("acl/policy", {"Name": name, "Rules": rules})
+        token = datacenter.put("acl/token", {"Policies": [{"Name": name}]})["SecretID"]
+        return datacenter.server.cli("connect", "status", "-wait", f"-token={token}", *flags)
+
+    datacenter.start("tcp")
+    assert datacenter.server.cli("namespace", "create", "-name=prod", f"-token={ROOT}").returncode == 0
+    nodes, services = 'node_prefix "" { policy = "read" }\n', 'service_prefix "" { policy = "read" }\n'
+    assert "may see none" in wait("operator", 'operator = "read"').stderr
+    refused = wait("one-namespace", nodes + services)
+    assert refused.returncode == 1 and "may be hidden" in refused.stderr
+    assert wait("narrowed", nodes + services, "-namespace=default").returncode == 0
+    assert wait("one-service", nodes + 'service "tcp" { policy = "read" }', "-service=tcp").returncode == 0
+    assert wait("all", nodes + 'namespace_prefix "" {\n' + services + "}").returncode == 0
 
 
 def test_a_rejection_shows_with_the_port_that_it_closes(datacenter):
