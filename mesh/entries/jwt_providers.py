@@ -23,8 +23,6 @@ from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequireme
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 CLOCK_SKEW = 30
-DISCOVERY_PATH = "/.well-known/openid-configuration"
-"""The end of a `Remote.URI` that is an issuer's configuration, in which agents look up the address of the keys."""
 DEFAULT_LOCATIONS = (
     jwt.JWTLocation(header=jwt.JWTLocationHeader(name="Authorization", value_prefix="Bearer ")),
     jwt.JWTLocation(query_param=jwt.JWTLocationQueryParam(name="access_token")),
@@ -103,11 +101,6 @@ def provider_problem(entry: jwt.JWTProviderConfigEntry) -> str:
             f"Remote JWKS URI is invalid: {remote.uri} is not an address that begins with http:// or https://"
         )
     return count_problem(counts) or next(iter(problems), "")
-
-
-def is_discovery_url(uri: str) -> bool:
-    """Return whether a URI is that of an OpenID configuration. Agents fetch it, so it must lead to no other path."""
-    return uri.endswith(DISCOVERY_PATH) and "?" not in uri and "#" not in uri
 
 
 def cache_duration(keys: jwt.RemoteJWKS) -> int:

@@ -6,9 +6,9 @@ import hashlib
 import json
 from collections.abc import Iterable, Set
 
-from mesh.entries.jwt_providers import is_discovery_url
 from mesh.policies.authorization import JwtProvider
 from mesh.policies.revocation import describe_issuer
+from model.structs.jwt import is_discovery_url
 
 TokenKey = tuple[str, str]
 """An issuer, and the digest of one of its keys or of the place that has them; "" stands for the issuer itself."""

@@ -7,7 +7,7 @@ import msgspec
 
 from mesh import naming
 from mesh.computed_headers import Claim, Port, parse_header
-from mesh.entries.jwt_providers import is_discovery_url, provider_problem
+from mesh.entries.jwt_providers import provider_problem
 from mesh.extensions.authorization import ExtAuthz
 from mesh.policies.authorization import Authorization, Authorizer, JwtProvider, Permission, Rule
 from mesh.policies.rules import derive, named_ports, with_early_denials, with_loose_claims, with_policies
@@ -23,7 +23,7 @@ from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import Stored, spelled
 from model.structs.catalog import EnvoyExtension, ServiceRef
-from model.structs.jwt import JSONWebKeySet, JWTProviderConfigEntry
+from model.structs.jwt import JSONWebKeySet, JWTProviderConfigEntry, is_discovery_url
 
 OTHER_PORT = -1
 """Stands for the ports that no policy names."""

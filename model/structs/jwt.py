@@ -4,6 +4,14 @@ from typing import Annotated
 
 from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, OwnNamespace, Wire
 
+DISCOVERY_PATH = "/.well-known/openid-configuration"
+"""The end of a `Remote.URI` that is an issuer's configuration, in which agents look up the address of the keys."""
+
+
+def is_discovery_url(uri: str) -> bool:
+    """Return whether a URI is that of an OpenID configuration. Agents fetch it, so it must lead to no other path."""
+    return uri.endswith(DISCOVERY_PATH) and "?" not in uri and "#" not in uri
+
 
 class JWTLocationHeader(Wire, frozen=True):
     """A header with the token, after a prefix; `forward` leaves it in the request."""

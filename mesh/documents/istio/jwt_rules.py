@@ -7,11 +7,12 @@ from jwt.exceptions import PyJWTError
 from msgspec.structs import replace
 
 from mesh.documents.document import Fields
-from mesh.entries.jwt_providers import DEFAULT_LOCATIONS, DISCOVERY_PATH, is_http_url, normalize_provider
+from mesh.entries.jwt_providers import DEFAULT_LOCATIONS, is_http_url, normalize_provider
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.structs.jwt import (
+    DISCOVERY_PATH,
     JSONWebKeySet,
     JWTForwardingConfig,
     JWTLocation,

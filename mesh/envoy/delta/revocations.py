@@ -1,4 +1,4 @@
-"""Makes sure that an Envoy does not keep a listener or a route table that admits more than its successor.
+"""Makes sure that an Envoy does not keep a listener, a route table or a filter that admits more than its successor.
 
 Envoy keeps the earlier version of a resource that it rejects, and may apply nothing else of that response. So a change
 that takes a right away is followed until Envoy accepts something in its place; each rejection leads to the next `Step`.

@@ -24,6 +24,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from itertools import chain, compress
 from operator import attrgetter, not_
 
+from mesh.envoy.delta.attempts import mark_attempt
 from mesh.envoy.delta.messages import Request, Response
 from mesh.envoy.delta.revocations import Revocations, Substitute, no_substitute
 from mesh.envoy.delta.subscription import NO_NAMES, Subscription
@@ -50,6 +51,8 @@ _AWAITED_KINDS = {CLUSTER: (ENDPOINTS, SECRET), LISTENER: (FILTER, ROUTES)}
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
 _UNORDERED_KINDS = frozenset((ENDPOINTS, ROUTES, SECRET))
 """Kinds whose resources never wait for each other, and are removed only on request."""
+_REVOCABLE_KINDS = (ROUTES, FILTER, LISTENER)
+"""Kinds that can take a right away. Listeners are last: a denied stream could begin on a new chain, with old routes."""
 _NAME, _REJECTED, _COMES_FIRST, _COMES_LAST = map(attrgetter, ("name", "rejected", "comes_first", "comes_last"))
 
 
@@ -80,7 +83,7 @@ class DeltaStream:
         self._is_undecided: Callable[[str], bool] = is_never_undecided
         self._subscriptions = {kind: Subscription(kind in _WILDCARD_KINDS) for kind in ORDER}
         """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
-        self._revocations = {kind: Revocations(self._subscriptions[kind]) for kind in (LISTENER, ROUTES)}
+        self._revocations = {kind: Revocations(self._subscriptions[kind]) for kind in _REVOCABLE_KINDS}
         self._is_idle = self._has_ever_rejected = self._has_reconnected = False
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
@@ -200,7 +203,7 @@ class DeltaStream:
     def announce_revocation(
         self, kind: str, name: str, substitute: Substitute = no_substitute, *, is_urgent: bool
     ) -> None:
-        """Note that a listener or a route table of the next target may admit less than the version that Envoy has."""
+        """Note that a resource of the next target may admit less than the version that Envoy has."""
         self._revocations[kind].announce(name, substitute, is_urgent)
 
     def hurry_denials(self) -> None:
@@ -317,7 +320,7 @@ class DeltaStream:
         if self._is_resuming:
             self._is_resuming = self._lacks_endpoints(self._target)
         result: list[Response] = []
-        for kind in (ROUTES, LISTENER):  # A denied stream could otherwise begin on a new chain, with the old routes.
+        for kind in _REVOCABLE_KINDS:
             revocations = self._revocations[kind]
             if revocations and not self._subscriptions[kind].pending_nonce and (name := revocations.find_due()):
                 result.append(self._respond_alone(kind, name))
@@ -442,7 +445,7 @@ class DeltaStream:
             # Envoy creates a changed cluster again, which waits for endpoints that it does not always request again.
             endpoints = self._subscriptions[ENDPOINTS]
             endpoints.pending = endpoints.pending.union(endpoints.select_requested(names)) or NO_NAMES
-        return Response(kind, resources, tuple(removed), nonce)
+        return Response(kind, self._mark_attempts(kind, resources, nonce), tuple(removed), nonce)
 
     def _respond_alone(self, kind: str, name: str) -> Response:
         """Return the next step of a revocation. After a substitute or a removal, the target is offered again."""
@@ -456,7 +459,13 @@ class DeltaStream:
         else:
             state.note_response(nonce, (), ())
             state.replace_versions((name,), _UNKNOWN)
-        return Response(kind, (resource,), (), nonce)
+        return Response(kind, self._mark_attempts(kind, (resource,), nonce), (), nonce)
+
+    def _mark_attempts(self, kind: str, resources: tuple[Resource, ...], nonce: str) -> tuple[Resource, ...]:
+        rejected = self._subscriptions[kind].rejected
+        if kind != FILTER or not rejected:
+            return resources
+        return tuple(mark_attempt(item, nonce) if item.name in rejected else item for item in resources)
 
     def _next_nonce(self) -> str:
         self._count += 1

@@ -212,6 +212,12 @@ def refuse_all_requests(config: Message) -> None:
     config.requirement_map[REQUIREMENT].provider_name = "none"
 
 
+def remove_keys(config: Message) -> None:
+    """Make the filter verify no token, while it still removes the headers that callers could forge."""
+    for provider in config.providers.values():
+        provider.local_jwks.inline_string = _NO_KEYS
+
+
 def verifying_route() -> Message:
     """Return the filter's settings for a route that requires tokens."""
     return config_pb2.PerRouteConfig(requirement_name=REQUIREMENT)

@@ -10,7 +10,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.service.discovery.v3 import discovery_pb2
 
 from mesh import naming
-from mesh.envoy.messages import Message, encode_resource, pack, unpack
+from mesh.envoy.http.jwt import remove_keys
+from mesh.envoy.messages import Message, encode_resource, extension_config, pack, unpack
 from mesh.envoy.resource import LISTENER, ROUTES, Resource, Resources
 from mesh.envoy.retention.state import RetiredChain, parse_listener
 from mesh.extensions.builtin import MAY_RESPOND
@@ -42,6 +43,13 @@ def find_route_table(encoded: bytes) -> str:
 def encode_empty_table(name: str) -> Resource:
     """Return a route table without routes, which admits no request."""
     return encode_resource(name, route_pb2.RouteConfiguration(name=name))
+
+
+def encode_keyless_filter(wanted: Resource) -> Resource:
+    """Return the filter for tokens without its keys, so that no token is valid."""
+    config = unpack(unpack(discovery_pb2.Resource.FromString(wanted.encoded).resource).typed_config)
+    remove_keys(config)
+    return encode_resource(wanted.name, extension_config(wanted.name, config))
 
 
 def disable_removed_guards(target: Resources, retired: Iterable[RetiredChain], owner: str) -> dict[str, Resource]:

@@ -12,11 +12,17 @@ import msgspec
 from mesh import naming
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
+from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
 from mesh.envoy.retention.admissions import ListenerLayout, find_allowed, withdraws_keys
 from mesh.envoy.retention.chains import handover_resource
 from mesh.envoy.retention.excess import ListenerRules, describe_opaque, is_opaque
-from mesh.envoy.retention.guards import disable_removed_guards, encode_empty_table, find_route_table
+from mesh.envoy.retention.guards import (
+    disable_removed_guards,
+    encode_empty_table,
+    encode_keyless_filter,
+    find_route_table,
+)
 from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, flatten_layout, has_state, is_signed
 from mesh.envoy.retention.table_marks import find_marked, mark_table
 from mesh.envoy.retention.transitions import (
@@ -373,7 +379,7 @@ class ChainHistory:
         room, has_rejection = Room(self._key), False
         for name in (*layouts, *moved):
             if name in layouts:
-                self._handle_change(name, layouts[name], target[LISTENER][name].encoded, now)
+                self._handle_change(name, layouts[name], target, now)
             listener = self._listeners[name]
             may_be_rejected = self._delta.may_reject_listener(name)
             has_rejection |= may_be_rejected
@@ -426,8 +432,8 @@ class ChainHistory:
     def _gets_table(self, target: Resources, name: str) -> bool:
         return name in target[ROUTES] or self._delta.has_route_table(name)
 
-    def _handle_change(self, name: str, layout: ListenerLayout, body: bytes, now: float) -> None:
-        listener = self._listeners.get(name)
+    def _handle_change(self, name: str, layout: ListenerLayout, target: Resources, now: float) -> None:
+        listener, body = self._listeners.get(name), target[LISTENER][name].encoded
         if listener and listener.transition and (listener.state.body, listener.state.layout) == (body, layout):
             return
         if listener is None and not self._epochs[name] and self._delta.may_hide_listener(name):
@@ -435,13 +441,14 @@ class ChainHistory:
         transition = change_listener(listener.state if listener else None, self._epochs[name], layout, body)
         # Envoy may have a version of a listener that has no history.
         may_revoke = layout.decides_access if listener is None else transition.epoch != self._epochs[name]
-        is_denial = may_revoke or (listener is not None and withdraws_keys(listener.state.layout, layout))
+        if may_revoke or (listener is not None and withdraws_keys(listener.state.layout, layout)):
+            self._announce_keys(layout, target)
         self._epochs[name] = transition.epoch
         self._listeners.setdefault(name, _Listener(transition.state)).apply(transition, now)
         # After a reconnect, only the version of Envoy's listener tells what its routes have admitted.
-        if is_denial or (transition.changes_tables and not self._listeners[name].lacks_substitute):
+        if may_revoke or (transition.changes_tables and not self._listeners[name].lacks_substitute):
             substitute = partial(self._listeners[name].encode_substitute, name, transition.epoch, self._key)
-            self._delta.announce_revocation(LISTENER, name, substitute, is_urgent=is_denial)
+            self._delta.announce_revocation(LISTENER, name, substitute, is_urgent=may_revoke)
         if may_revoke:
             self._announce_tables(layout)
 
@@ -449,6 +456,12 @@ class ChainHistory:
         """Keep Envoy from going on with the earlier route tables of a listener, should it reject the new ones."""
         for table in layout.route_tables:
             self._delta.announce_revocation(ROUTES, table, partial(encode_empty_table, table), is_urgent=True)
+
+    def _announce_keys(self, layout: ListenerLayout, target: Resources) -> None:
+        """Keep Envoy from going on with the earlier keys and audiences of tokens, should it reject the new ones."""
+        wanted = target[FILTER].get(layout.name_for_envoy(JWT_FILTER))
+        if wanted is not None and any(admission.token_keys for _, admission in layout.chains):
+            self._delta.announce_revocation(FILTER, wanted.name, partial(encode_keyless_filter, wanted), is_urgent=True)
 
     def _handle_removal(
         self, name: str, target: Resources, layouts: Mapping[str, ListenerLayout], added: list[str], now: float

@@ -6,10 +6,11 @@ from weakref import WeakValueDictionary, ref
 
 import msgspec
 
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, find_allowed, withdraws_keys
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, RouteAccess, find_allowed
 from mesh.envoy.retention.guards import list_http_guards
 from mesh.envoy.retention.state import ListenerState, RetiredChain, split_chains
 from mesh.policies.authorization import Authorization
+from mesh.policies.token_keys import TokenKey
 
 
 class Transition(msgspec.Struct, frozen=True, weakref=True):
@@ -64,7 +65,7 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
     Its chains get a new epoch, unless the rejected state has kept them. Their open connections then end, and the
     callers that are still allowed can go on.
     """
-    if not accepted.body or accepted.successor or withdraws_keys(accepted.layout, rejected.layout):
+    if not accepted.body or accepted.successor:
         return None
     tables, kept, chains = _describe_tables(rejected.layout), dict(list_chains(rejected)), []
     for chain, admission in accepted.layout.chains:
@@ -76,6 +77,7 @@ def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -
                 authorization=table.authorization if admission.applies_rules else None,
                 routes=table.routes,
                 destinations=table.destinations,
+                token_keys=table.token_keys,
                 guards=tuple(guard for guard in admission.guards if guard in table.guards),
             )
         elif admission.is_http and admission.authorization is not None:  # Its table no longer gets new rules.
@@ -109,6 +111,8 @@ class _TableRules(NamedTuple):
     routes: tuple[RouteAccess, ...]
     destinations: tuple[str, ...]
     guards: frozenset[str]
+    token_keys: tuple[TokenKey, ...]
+    """These arrive in a filter of their own."""
 
 
 def _describe_tables(layout: ListenerLayout) -> dict[str, _TableRules]:
@@ -116,7 +120,9 @@ def _describe_tables(layout: ListenerLayout) -> dict[str, _TableRules]:
     for _, item in layout.chains:
         if item.route_table:
             guards = tables[item.route_table].guards if item.route_table in tables else frozenset()
-            rules = _TableRules(item.authorization, item.routes, item.destinations, guards.union(item.guards))
+            rules = _TableRules(
+                item.authorization, item.routes, item.destinations, guards.union(item.guards), item.token_keys
+            )
             tables[item.route_table] = rules
     return tables
 

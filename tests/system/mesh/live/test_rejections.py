@@ -1,5 +1,6 @@
 """Envoy keeps the earlier version of what it rejects. A caller that is denied meanwhile must not pass."""
 
+import base64
 import http.client
 import json
 import re
@@ -190,20 +191,36 @@ def test_a_rejection_alone_leaves_connections_open_and_explain_tells_it_from_a_c
     until(lambda: "has closed port" in agent.cli("explain", "-path=/public", "till", "stock").stdout)
 
 
-def test_a_rejected_listener_does_not_go_on_with_a_withdrawn_key(agent, mesh, tmp_path):
+def test_an_envoy_that_rejects_new_keys_does_not_go_on_with_the_old_ones(agent, mesh, tmp_path):
     shop = Shop(agent, mesh, "http")
     (provider, sign), (successor, sign_anew) = issuer("okta"), issuer("okta")
     agent.json("PUT", "/v1/config", provider)
-    sources, required = [{"Name": "till", "Action": "allow"}], {"Providers": [{"Name": "okta"}]}
-    shop.write("service-intentions", "stock", Sources=sources, JWT=required)
+    sources = [{"Name": "till", "Action": "allow"}]
+    shop.write("service-intentions", "stock", Sources=sources, JWT={"Providers": [{"Name": "okta"}]})
     until(lambda: shop.keeps("till", False) and shop.passes("till", authorization=sign()))
-    shop.break_logs(tmp_path / "missing" / "calls.log")
-    assert shop.passes("till", authorization=sign())
 
-    agent.json("PUT", "/v1/config", successor)
-    until(lambda: not any(shop.passes("till", authorization=sign()) for _ in range(20)))
-    (tmp_path / "missing").mkdir()
+    agent.json("PUT", "/v1/config", provider | {"JSONWebKeySet": {"Local": {"Filename": str(tmp_path / "keys.json")}}})
+    until(lambda: "keys.json" in shop.status())
+    until(lambda: not any(shop.passes("till", authorization=sign()) for _ in range(20)), 15)
+    assert "keys.json" in shop.status()
+    (tmp_path / "keys.json").write_bytes(base64.b64decode(successor["JSONWebKeySet"]["Local"]["JWKS"]))
     until(lambda: shop.passes("till", authorization=sign_anew()), 60)
+    until(lambda: "keys.json" not in shop.status())
+
+
+@pytest.mark.parametrize(
+    "code",
+    [{"URL": "file:///missing/plugin.wasm"}, {"URL": "file:///missing/plugin.wasm", "Protocol": "tcp"}, {"Lua": "("}],
+)
+def test_a_plugin_that_cannot_load_is_still_rejected_at_the_next_attempt(agent, mesh, code):
+    def count_rejections():
+        return mesh.log("stock").count("delta config for type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig")
+
+    shop = Shop(agent, mesh, "http")
+    extension = {"Name": "lictor/plugin", "Arguments": code}
+    shop.write("service-defaults", "stock", Protocol="http", EnvoyExtensions=[extension])
+    until(lambda: count_rejections() >= 2, 60)
+    assert '"SyncState": "rejecting"' in shop.status() and not shop.passes("till")
 
 
 def test_explain_does_not_promise_a_right_that_envoy_has_rejected(agent, mesh, tmp_path):
