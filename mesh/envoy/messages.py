@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from envoy.config.core.v3 import config_source_pb2, extension_pb2
-from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2, descriptor_pool, duration_pb2, message_factory, wrappers_pb2
 
 from mesh.envoy.resource import Resource
@@ -88,16 +87,3 @@ def join_resource(name: str, version: str, kind: str, parts: Sequence[bytes | me
     packed = begin_field(1, kind.encode(), 0) + begin_field(2, b"", size)
     head = begin_field(1, version.encode(), 0) + begin_field(2, packed, size)
     return Resource(name, version, b"".join((head, *parts, begin_field(3, name.encode(), 0))))
-
-
-def wrap_filter(name: str, version: str, type_url: str, head: bytes, tail_size: int) -> bytes:
-    """Encode the resource for a filter's configuration, without the last `tail_size` bytes that follow its `head`."""
-    wrapper = extension_pb2.TypedExtensionConfig(name=name)
-    for outer in (
-        any_pb2.Any(type_url=type_url),
-        wrapper,
-        any_pb2.Any(type_url=pack(wrapper).type_url),
-        discovery_pb2.Resource(name=name, version=version),
-    ):
-        head = outer.SerializeToString() + begin_field(2, head, tail_size)  # Each has its content in field 2.
-    return head

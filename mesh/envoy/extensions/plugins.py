@@ -14,26 +14,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
+from envoy.config.core.v3 import extension_pb2
 from envoy.extensions.filters.http.lua.v3 import lua_pb2
 from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
 from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as network_wasm_pb2
 from envoy.extensions.wasm.v3 import wasm_pb2
-from google.protobuf import wrappers_pb2
+from envoy.service.discovery.v3 import discovery_pb2
+from google.protobuf import any_pb2, wrappers_pb2
 
 from mesh import naming
 from mesh.envoy.extensions.external_services import remote_cluster, retry_policy
 from mesh.envoy.extensions.filters import FindPosition, change_chain_proxies, insert_filter, speaks_http
-from mesh.envoy.messages import (
-    ADS,
-    Message,
-    duration,
-    encode_resource,
-    extension_config,
-    named_config,
-    pack,
-    wrap_filter,
-)
+from mesh.envoy.messages import ADS, Message, duration, encode_resource, extension_config, named_config, pack
 from mesh.envoy.resource import Resource
 from mesh.envoy.versions import Release, describe_requirement
 from mesh.extensions.base import BackOff, RetryPolicy
@@ -102,8 +95,15 @@ def _encode_with_module(name: str, config: Message, module: Module) -> Resource:
     for number in (2, 1, 3, 3, 1):  # config.vm_config.code.local.inline_bytes, from the inside.
         head = begin_field(number, head, size)
     head = packed.value + head  # A parser merges the two occurrences of `config`.
-    encoded = wrap_filter(name, version, packed.type_url, head, size)
-    return Resource(name, version, encoded, comes_alone=True, tail=module.code)
+    wrapper = extension_pb2.TypedExtensionConfig(name=name)
+    for outer in (
+        any_pb2.Any(type_url=packed.type_url),
+        wrapper,
+        any_pb2.Any(type_url=pack(wrapper).type_url),
+        discovery_pb2.Resource(name=name, version=version),
+    ):
+        head = outer.SerializeToString() + begin_field(2, head, size)  # Each has its content in field 2.
+    return Resource(name, version, head, comes_alone=True, tail=module.code)
 
 
 def _substitute(plugin: Plugin) -> Message:
