@@ -452,7 +452,8 @@ async def _begins_with_tls(connection: socket.socket) -> bool:
     loop.add_reader(connection.fileno(), is_readable.set)
     try:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(is_readable.wait(), PLAIN_TIMEOUT)
+            async with asyncio.timeout(PLAIN_TIMEOUT):
+                await is_readable.wait()
         return connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) in (_TLS_HANDSHAKE, b"")
     except BlockingIOError:
         return False

@@ -100,7 +100,8 @@ class TrafficReporter:
         is_last = False
         while not is_last:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), REPORT_INTERVAL)
+                async with asyncio.timeout(REPORT_INTERVAL):
+                    await self._stopping.wait()
             is_last, observations = self._stopping.is_set(), self._meter.collect()
             if self._meter.is_enabled:
                 await self._send(observations)
@@ -109,5 +110,6 @@ class TrafficReporter:
         """Send the last report."""
         self._stopping.set()
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._tasks.wait(), LAST_REPORT_TIMEOUT)
+            async with asyncio.timeout(LAST_REPORT_TIMEOUT):
+                await self._tasks.wait()
         await self._tasks.close()

@@ -266,7 +266,8 @@ async def _is_call(connection: socket.socket) -> bool:
     loop.add_reader(connection.fileno(), is_readable.set)
     try:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(is_readable.wait(), PROBE_TIME)
+            async with asyncio.timeout(PROBE_TIME):
+                await is_readable.wait()
         return bool(connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
     except OSError as error:
         return isinstance(error, BlockingIOError)

@@ -82,7 +82,8 @@ class OnDemandSupervisor:
     async def wait_for_report(self) -> None:
         """Return once the states of the services are known, so that no proxy or check takes a sleeping one for dead."""
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._reported.wait(), START_TIMEOUT)
+            async with asyncio.timeout(START_TIMEOUT):
+                await self._reported.wait()
 
     async def close(self) -> None:
         """Disconnect from the activator."""

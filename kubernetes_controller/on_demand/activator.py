@@ -77,7 +77,8 @@ class Activator:
         await self._holds.close()
         async with self._relays:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._relays.wait(), CLOSE_TIMEOUT)
+                async with asyncio.timeout(CLOSE_TIMEOUT):
+                    await self._relays.wait()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         port, peer = writer.get_extra_info("sockname")[1], writer.get_extra_info("peername")

@@ -215,7 +215,8 @@ class _LockedCommand:
             tasks.start(self._limit_grace_period_after_loss())
             await termination
         try:
-            await asyncio.wait_for(child.wait(), KILL_AFTER)
+            async with asyncio.timeout(KILL_AFTER):
+                await child.wait()
         except TimeoutError:  # The child has become another user, or hangs in the kernel.
             print(f"Failed to kill child {child.pid}, waiting for it to exit", file=sys.stderr)
             await child.wait()

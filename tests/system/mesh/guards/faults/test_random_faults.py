@@ -135,7 +135,9 @@ class Run:
             for call, stream in list(self.held.items()):
                 began = now()
                 deadline, may_cut = expected.find_deadline(call, is_open=True), expected.may_cut(call, began)
-                if await asyncio.wait_for(stream.echoes(), RECOVERY):
+                async with asyncio.timeout(RECOVERY):  # In Python 3.11, wait_for may swallow a cancellation.
+                    is_open = await stream.echoes()
+                if is_open:
                     self._note_delay(call, began)
                     if began > max(deadline, expected.find_deadline(call, is_open=True)):
                         self.report(f"still open, though denied: {describe(call)}")
