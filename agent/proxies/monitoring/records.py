@@ -74,7 +74,9 @@ class ProxyRecord:
     def attach(self, link: ProxyLink) -> None:
         """Add a link."""
         self.links.append(link)
-        self.is_in_review = bool(self.closed) or self.excess_since is not None
+        # Nobody else updates a refused proxy of this host. Other rules are those of a second process with its token.
+        may_be_updated = bool(self.subject.node) or self.refusal is None
+        self.is_in_review = may_be_updated and (bool(self.closed) or self.excess_since is not None)
         if self.is_in_review:
             self.read_rules()
         if self.closed:

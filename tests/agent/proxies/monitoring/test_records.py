@@ -87,3 +87,11 @@ def record_with(is_linked=True, has_outlived_successor=False, **status):
 def test_a_registration_is_current_only_if_every_process_is(second, state, index):
     _, status = combine_statuses([record_with(state="current", index=9), second])
     assert (status.state, status.index) == (state, index)
+
+
+@pytest.mark.parametrize(("node", "stays_closed"), [("", True), ("k1", False)])
+def test_a_refused_proxy_with_other_rules_is_a_second_process_unless_it_can_reach_other_servers(node, stays_closed):
+    record = closed_record(OLD)
+    record.subject, record.refusal = Subject(record.subject.service, node), observe_refusal("ACL not found")
+    record.attach(link := Link(NEW))
+    assert (bool(link.closed), record.excess_since is not None) == (stays_closed, stays_closed)

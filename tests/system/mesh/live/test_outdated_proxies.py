@@ -8,6 +8,7 @@ import signal
 import socket
 import ssl
 import time
+import urllib.request
 import uuid
 from contextlib import ExitStack
 
@@ -242,6 +243,24 @@ def test_a_second_process_with_a_refused_token_is_not_hidden_by_a_current_one(da
     assert datacenter.list_healthy() == {"tcp"}
     datacenter.meshes[datacenter.client].envoys["tcp"].terminate()
     assert datacenter.status("-wait", "-timeout=90s").returncode == 0, datacenter.describe()
+
+
+def test_two_processes_with_the_same_token_both_close_their_port(datacenter):
+    def is_listening(name):
+        with urllib.request.urlopen(f"http://127.0.0.1:{mesh.admin[name]}/listeners", timeout=10) as response:
+            return b"public_listener" in response.read()
+
+    datacenter.start("tcp")
+    datacenter.allow("tcp", "till", "batch")  # Only the first process will have a retired chain.
+    assert datacenter.status("-wait").returncode == 0
+    mesh = datacenter.meshes[datacenter.client]
+    mesh.envoy("second", "-sidecar-for=tcp", f"-token={datacenter.tokens['tcp']['SecretID']}")
+    until(lambda: is_listening("second"))
+    datacenter.delete_token("tcp")
+    datacenter.until(lambda: "refused" in datacenter.list_fields("Reason")["tcp"][0])
+    datacenter.allow("tcp")
+    until(lambda: not (is_listening("tcp") or is_listening("second")), 60)
+    assert not datacenter.passes("tcp")
 
 
 def test_callers_are_led_away_from_a_proxy_that_is_cut_off(datacenter):
