@@ -399,6 +399,11 @@ def list_fields(data: memoryview, number: int) -> Iterator[memoryview]:
     return (payload for key, payload in _decode_fields(data) if key == number << 3 | _BYTES)
 
 
+def find_field(data: bytes | memoryview, number: int) -> memoryview:
+    """Return the first payload that `list_fields` yields; an empty one if there is none."""
+    return next(list_fields(memoryview(data), number), memoryview(b""))
+
+
 def encode_other_fields(data: bytes | memoryview, number: int) -> bytes:
     """Return an encoded message without a field. Raises ProtobufError."""
     parts: list[bytes] = []

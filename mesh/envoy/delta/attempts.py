@@ -1,11 +1,11 @@
-"""Makes Envoy try a filter again that it has rejected. Needs no protobuf.
+"""Makes Envoy try a filter again that it may have rejected. Needs no protobuf.
 
 Envoy remembers the hash of a filter's last configuration even if it could not apply that. It would acknowledge the same
 one without applying it. So each further attempt gets a setting that has no effect, but changes the hash.
 """
 
 from mesh.envoy.resource import Resource
-from model.codec.protobuf import begin_field, encode_other_fields, list_fields
+from model.codec.protobuf import begin_field, encode_other_fields, find_field
 
 _TYPE_URL, _CONTENT = 1, 2
 """The fields of an `Any`. A resource and a filter's wrapper have their content in the second one, too."""
@@ -15,16 +15,12 @@ def mark_attempt(resource: Resource, attempt: str) -> Resource:
     """Return a filter with the same version and effect, which differs from that of any other attempt."""
     wrappers = [memoryview(resource.encoded + resource.tail)]
     for _ in range(3):  # An `Any` with a `TypedExtensionConfig` with another `Any`.
-        wrappers.append(_find_field(wrappers[-1], _CONTENT))
-    type_url, config = str(_find_field(wrappers[-1], _TYPE_URL), "utf-8"), _find_field(wrappers[-1], _CONTENT)
+        wrappers.append(find_field(wrappers[-1], _CONTENT))
+    type_url, config = str(find_field(wrappers[-1], _TYPE_URL), "utf-8"), find_field(wrappers[-1], _CONTENT)
     head = _encode_mark(type_url.rpartition(".")[2], attempt) + config[: len(config) - len(resource.tail)]
     for wrapper in reversed(wrappers):
         head = encode_other_fields(wrapper, _CONTENT) + begin_field(_CONTENT, head, len(resource.tail))
     return resource._replace(encoded=head)
-
-
-def _find_field(message: memoryview, number: int) -> memoryview:
-    return next(list_fields(message, number), memoryview(b""))
 
 
 def _encode_mark(kind: str, attempt: str) -> bytes:

@@ -21,7 +21,7 @@ Envoy keeps their earlier versions meanwhile, unless those admit more: see `revo
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
-from itertools import chain, compress
+from itertools import chain, compress, filterfalse
 from operator import attrgetter, not_
 
 from mesh.envoy.delta.attempts import mark_attempt
@@ -53,6 +53,7 @@ _UNORDERED_KINDS = frozenset((ENDPOINTS, ROUTES, SECRET))
 """Kinds whose resources never wait for each other, and are removed only on request."""
 _REVOCABLE_KINDS = (ROUTES, FILTER, LISTENER)
 """Kinds that can take a right away. Listeners are last: a denied stream could begin on a new chain, with old routes."""
+_NO_VERSIONS: Mapping[str, str | None] = {}
 _NAME, _REJECTED, _COMES_FIRST, _COMES_LAST = map(attrgetter, ("name", "rejected", "comes_first", "comes_last"))
 
 
@@ -74,6 +75,7 @@ class DeltaStream:
     __slots__ = (
         *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
         *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected", "_revocations", "_has_reconnected"),
+        "_presented_filters",
     )
 
     def __init__(self, prefix: str) -> None:
@@ -85,6 +87,8 @@ class DeltaStream:
         """That to endpoints also has those of outdated clusters that Envoy still has, and may send requests to."""
         self._revocations = {kind: Revocations(self._subscriptions[kind]) for kind in _REVOCABLE_KINDS}
         self._is_idle = self._has_ever_rejected = self._has_reconnected = False
+        self._presented_filters: Mapping[str, str | None] = _NO_VERSIONS
+        """After a reconnect, Envoy's versions of the filters that are not sent yet. It may have rejected others."""
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
         self._awaits_routes = False
@@ -263,6 +267,9 @@ class DeltaStream:
             state.is_known = True
             state.activate(request.subscribe, request.known)
             self._has_reconnected |= bool(request.known)
+            if request.kind == FILTER and self._has_reconnected:
+                filters = filterfalse(is_handover_filter, request.subscribe)
+                self._presented_filters = {name: request.known.get(name) for name in filters}
             if revocations:
                 revocations.drop_needless()
             self._is_resuming = self._is_resuming or (request.kind == CLUSTER and bool(request.known))
@@ -462,10 +469,14 @@ class DeltaStream:
         return Response(kind, self._mark_attempts(kind, (resource,), nonce), (), nonce)
 
     def _mark_attempts(self, kind: str, resources: tuple[Resource, ...], nonce: str) -> tuple[Resource, ...]:
-        rejected = self._subscriptions[kind].rejected
-        if kind != FILTER or not rejected:
+        """Return the resources to send, with a mark on each filter that Envoy may have rejected before."""
+        rejected, presented = self._subscriptions[kind].rejected, self._presented_filters
+        if kind != FILTER or not (rejected or presented):
             return resources
-        return tuple(mark_attempt(item, nonce) if item.name in rejected else item for item in resources)
+        marked = rejected.union(x.name for x in resources if presented.get(x.name, x.version) != x.version)
+        unsent = presented.keys() - map(_NAME, resources)
+        self._presented_filters = {name: presented[name] for name in unsent} or _NO_VERSIONS
+        return tuple(mark_attempt(item, nonce) if item.name in marked else item for item in resources)
 
     def _next_nonce(self) -> str:
         self._count += 1

@@ -22,7 +22,7 @@ from mesh.envoy.resource import LISTENER, Resource
 from mesh.envoy.retention.admissions import Admission, ListenerLayout
 from mesh.requests import Part
 from mesh.signatures import SIGNATURE_LENGTH, Signer, sign
-from model.codec.protobuf import begin_field, encode_other_fields, list_fields
+from model.codec.protobuf import begin_field, encode_other_fields, find_field, list_fields
 
 MAX_BODY, MAX_BODIES = 256 << 10, 4 << 20
 """Maximum bytes of a listener that its version repeats, and of all. Others lose what changes during a reconnect."""
@@ -70,16 +70,12 @@ def split_chains(body: bytes) -> list[tuple[str, memoryview]]:
     Raises ValueError.
     """
     chains = list_fields(unwrap(body), _FILTER_CHAINS)
-    return [(str(_find_field(chain, _CHAIN_NAME), "utf-8"), chain) for chain in chains]
+    return [(str(find_field(chain, _CHAIN_NAME), "utf-8"), chain) for chain in chains]
 
 
 def unwrap(body: bytes) -> memoryview:
     """Return the encoding of the message in a resource."""
-    return _find_field(_find_field(body, _RESOURCE), _VALUE)
-
-
-def _find_field(encoded: bytes | memoryview, number: int) -> memoryview:
-    return next(list_fields(memoryview(encoded), number), memoryview(b""))
+    return find_field(find_field(body, _RESOURCE), _VALUE)
 
 
 def has_state(version: str) -> bool:
@@ -175,7 +171,7 @@ def _encode(name: str, state: ListenerState, has_body: bool | None, key: bytes |
 
 def _digest(state: ListenerState) -> str:
     """The version of the body stands for its content."""
-    version = bytes(_find_field(state.body, _VERSION))
+    version = bytes(find_field(state.body, _VERSION))
     described = version, state.epochs, bool(state.successor), [chain.encoded for chain in state.retired]
     return hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).hexdigest()
 

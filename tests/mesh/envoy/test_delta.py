@@ -5,9 +5,11 @@ import tracemalloc
 from collections.abc import Iterable, Mapping
 
 import pytest
+from envoy.extensions.filters.http.wasm.v3.wasm_pb2 import Wasm
 
 from mesh.envoy.delta.messages import Request, Response
 from mesh.envoy.delta.stream import DeltaStream
+from mesh.envoy.extensions.plugins import _encode_with_module
 from mesh.envoy.resource import (
     CLUSTER,
     ENDPOINTS,
@@ -21,6 +23,7 @@ from mesh.envoy.resource import (
     Resources,
     SharedResources,
 )
+from mesh.wasm.references import Module
 from tests.support.sampling import sample_size
 
 discovery_pb2 = pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
@@ -72,7 +75,7 @@ def test_an_empty_target_gets_an_empty_response() -> None:
 
 
 PLACEHOLDER = resource("p", "0")._replace(is_placeholder=True, comes_alone=True)
-MODULE = resource("p", "1")._replace(tail=b"code", comes_alone=True)
+MODULE = _encode_with_module("p", Wasm(), Module("digest", b"code"))._replace(version="1")
 
 
 @pytest.mark.parametrize(

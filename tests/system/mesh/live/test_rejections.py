@@ -209,18 +209,28 @@ def test_an_envoy_that_rejects_new_keys_does_not_go_on_with_the_old_ones(agent, 
 
 
 @pytest.mark.parametrize(
-    "code",
-    [{"URL": "file:///missing/plugin.wasm"}, {"URL": "file:///missing/plugin.wasm", "Protocol": "tcp"}, {"Lua": "("}],
+    ("code", "restarts"),
+    [
+        ({"URL": "file:///missing/plugin.wasm"}, False),
+        ({"URL": "file:///missing/plugin.wasm"}, True),
+        ({"URL": "file:///missing/plugin.wasm", "Protocol": "tcp"}, False),
+        ({"Lua": "("}, False),
+    ],
 )
-def test_a_plugin_that_cannot_load_is_still_rejected_at_the_next_attempt(agent, mesh, code):
+def test_a_plugin_that_cannot_load_is_still_rejected_at_the_next_attempt(agent, mesh, code, restarts):
     def count_rejections():
         return mesh.log("stock").count("delta config for type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig")
 
     shop = Shop(agent, mesh, "http")
     extension = {"Name": "lictor/plugin", "Arguments": code}
     shop.write("service-defaults", "stock", Protocol="http", EnvoyExtensions=[extension])
-    until(lambda: count_rejections() >= 2, 60)
-    assert '"SyncState": "rejecting"' in shop.status() and not shop.passes("till")
+    until(count_rejections)
+    if restarts:
+        agent.stop(signal.SIGKILL)
+        agent.start()
+        agent.ready()
+    until(lambda: count_rejections() >= 2 and '"SyncState": "rejecting"' in shop.status(), 40)
+    assert not shop.passes("till")
 
 
 def test_explain_does_not_promise_a_right_that_envoy_has_rejected(agent, mesh, tmp_path):
