@@ -48,7 +48,7 @@ from agent.proxies.xds_server import XdsServer
 from agent.remote_exec import RemoteExec
 from agent.security.access import TokenAccess, server_acl_settings
 from agent.security.auto_config import AutoConfigResult, StoredAutoConfig
-from agent.security.auto_encrypt import AgentCertificate, TlsManager, request_first_certificate
+from agent.security.auto_encrypt import AgentCertificate, TlsManager, find_rpc_address, request_first_certificate
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.login_codes import LoginCodes
 from agent.security.server_certificate import store_server_certificate
@@ -145,9 +145,7 @@ class Agent:
         self.certificate = self._create_certificate(auto_config) if config.auto_encrypt.tls else None
         self.access = self._create_access()
         self.login_codes = LoginCodes()
-        self._known_servers = (
-            KnownServers(config.node_name, data.path) if config.remember_servers and data.path is not None else None
-        )
+        self.known_servers = KnownServers(data.path if config.remember_servers else None)
         self.cache = self._make_cache()
         self.dns_cache = self._make_cache()  # For `use_cache`, with which invented names would evict other entries.
 
@@ -268,7 +266,8 @@ class Agent:
         config, tokens, dialer = self.config, self.tokens, self.delegate.dialer
 
         def known_servers() -> list[str]:
-            return list(self.delegate.router.servers) if isinstance(self.delegate, Client) else []
+            live = self.delegate.router.servers if isinstance(self.delegate, Client) else ()
+            return [*live, *(find_rpc_address(config, address) for address in self.known_servers.lan)]
 
         async def apply_settings(settings: dict[str, Any]) -> None:
             self.auto_config_settings = settings
@@ -443,10 +442,18 @@ class Agent:
 
     def remember_servers(self) -> None:
         """Store the addresses of the servers, if that is enabled."""
-        if self._known_servers is not None and not self.shutdown_signal.is_requested:
+        if self.config.remember_servers and not self.shutdown_signal.is_requested:
             gossip = self.delegate.gossip
             servers = gossip.list_reachable_servers() if isinstance(gossip, Attachment) else gossip.servers()
-            self.tasks.run("storing the servers' addresses", self._known_servers.update(servers))
+            others = [server for server in servers if server.name != self.config.node_name]
+            self.tasks.run("storing the servers' addresses", self.known_servers.update_lan(others))
+
+    def on_wan_gossip(self, event: GossipEvent) -> None:
+        """Handle an event of a server's WAN pool."""
+        wan = self.server.wan if self.server is not None else None
+        if isinstance(event, MemberEvent) and wan is not None and not self.config.gossip.by_gateways:
+            update = self.known_servers.update_wan(wan.list_remote_members(), wan.is_separated)
+            self.tasks.run("storing the addresses of other datacenters", update)
 
     def apply_limits(self, config: Config, https: ssl.SSLContext | None) -> None:
         """Apply limits and the HTTPS context to new connections."""
@@ -521,9 +528,15 @@ class Agent:
         if isinstance(gossip, Attachment) and gossip.problem and NoLeader.TEXT not in gossip.problem:
             reason = gossip.problem if may_name else "its log says why"
             return f"this agent has no gossip, and cannot attach to a server: {reason}"
+        voters = list(self.raft_voters.values())
         return explain_unavailability(
-            ClusterView(gossip.servers(), is_joining, self.join_failure, gossip.name_conflict, may_name)
+            ClusterView(gossip.servers(), is_joining, self.join_failure, gossip.name_conflict, may_name, voters)
         )
+
+    @property
+    def raft_voters(self) -> dict[str, str]:
+        """`ip:port` of the voters by their IDs, as this server last knew them; none on a client."""
+        return {item.id: item.address for item in self.server.raft.servers if item.voter} if self.server else {}
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
         """Send a GET to this agent's own API; returns the status, the body and the response's index (0 for none)."""

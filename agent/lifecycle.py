@@ -19,7 +19,6 @@ from agent import config_reload
 from agent.agent import Agent
 from agent.cluster.client import Client
 from agent.cluster.coordinates import read_coordinates, report_coordinates
-from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_pool, stay_joined
 from agent.cluster.known_servers import add_known_servers
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import load_config
@@ -32,6 +31,7 @@ from agent.host.process import remove_pid_file, write_pid_file
 from agent.host.systemd import SystemdNotifier
 from agent.http.transport.early_ports import Ports
 from agent.http.transport.unix_sockets import UNIX, bind_unix, remove_stale
+from agent.joining import keep_in_lan_pool, keep_in_wan_pool
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.server_certificate import renew_server_certificate
@@ -156,6 +156,8 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
         raise StartError(_format_port_error(error, error.what, error.where)) from None
     count_initial_members(agent.delegate.gossip.size)
     agent.delegate.gossip.on_event(agent.on_gossip)
+    if agent.server is not None and agent.server.wan is not None:
+        agent.server.wan.gossip.on_event(agent.on_wan_gossip)
     for pool in agent.delegate.lan_pools.values() or (agent.delegate.gossip,):
         pool.on_event(partial(agent.on_query, pool.respond))
 
@@ -318,28 +320,12 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         )
     if systemd.watchdog_timeout:
         tasks.keep("notifying systemd's watchdog", systemd.notify_watchdog_forever)
-    lan, wan = create_join_plans(config)
-    tasks.run("joining the cluster", _join(agent, lan, delegate.join, agent.note_join))
+    tasks.run("joining the cluster", keep_in_lan_pool(agent))
     if (role := agent.server_role) is not None:
         role.start_tasks(config)
         if config.acl.enabled:  # It exits with 0, or systemd would let it join the pool again and again.
             tasks.keep("watching for this server's removal", lambda: role.stop_when_removed(agent.request_stop))
-        tasks.run("joining the WAN pool", _join(agent, wan, delegate.join_wan))
-
-
-async def _join(agent: Agent, plan: Plan, join: Join, on_join: Callable[[], None] = lambda: None) -> None:
-    on_failure = agent.note_join_failure if plan.pool == "LAN" else lambda reason: None
-    if not await join_pool(plan, join, on_failure):
-        agent.shutdown_signal.request(exit_code=1)
-        return
-    on_join()
-    agent.remember_servers()
-    delegate, datacenter = agent.delegate, agent.config.datacenter
-    if plan.pool == "WAN" and agent.server is not None and (wan := agent.server.wan) is not None:
-        plan = plan._replace(is_wanted=lambda: not wan.is_separated)
-        await stay_joined(plan, join, lambda: has_servers(delegate.wan_members(), {datacenter}))
-    elif agent.server is None:  # Other agents join the servers, and a single server must not move to another cluster.
-        await stay_joined(plan, join, lambda: has_servers(delegate.gossip.servers()), on_failure)
+        tasks.run("joining the WAN pool", keep_in_wan_pool(agent))
 
 
 async def _update_last_seen(data_directory: Path) -> None:

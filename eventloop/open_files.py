@@ -58,11 +58,13 @@ def is_in_reserve(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:
     With a `share` below 1, only that fraction of the reserve is off limits.
     """
     connection: Any = transport.get_extra_info("socket")
+    return connection is not None and is_reserved_descriptor(connection.fileno(), share)
+
+
+def is_reserved_descriptor(descriptor: int, share: float = 1.0) -> bool:
+    """Like `is_in_reserve`, for a socket without a transport."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    if connection is None or limit == resource.RLIM_INFINITY:
-        return False
-    descriptor: int = connection.fileno()
-    if descriptor < limit - min(RESERVED, limit // 4) * share:
+    if limit == resource.RLIM_INFINITY or descriptor < limit - min(RESERVED, limit // 4) * share:
         return False
     _log_refusal(limit)
     return True

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from eventloop.bind_errors import opening
 from eventloop.offload import Unanswered, run_or_offload
+from eventloop.open_files import is_in_reserve
 from eventloop.reserved_ports import listen_at
 from eventloop.tasks import Tasks
 from gossip import wire
@@ -506,7 +507,7 @@ class Gossip:
     async def serve_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve the request on a stream."""
         core, peer = self._core, writer.get_extra_info("peername")
-        if self._streams >= MAX_STREAMS or core is None or not peer:
+        if self._streams >= MAX_STREAMS or core is None or not peer or is_in_reserve(writer.transport, share=0.5):
             writer.close()
             return
         self._streams += 1

@@ -43,7 +43,7 @@ class InvitationText(NamedTuple):
 
 def parse_invitation(text: str) -> InvitationText:
     """Parse an invitation. Raises ValueError, whose message does not repeat the text."""
-    text = text.strip()
+    text = "".join(text.split())  # A terminal or a mail program may have broken the line.
     if not text.startswith(f"{_PREFIX}/"):
         raise ValueError(f"it does not begin with {_PREFIX}/")
     match = _TEXT.fullmatch(text) if len(text) <= MAX_TEXT else None

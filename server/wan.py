@@ -150,8 +150,11 @@ class WanPool:
             if self._is_remote(member) and event.kind is EventKind.JOIN:
                 self.is_separated = False
             elif self._is_remote(member) and event.is_forced:
-                others = filter(self._is_remote, self.gossip.members())
-                self.is_separated = all(other.status is Status.LEFT for other in others)
+                self.is_separated = all(other.status is Status.LEFT for other in self.list_remote_members())
+
+    def list_remote_members(self) -> list[Member]:
+        """Return the servers of the other datacenters."""
+        return list(filter(self._is_remote, self.gossip.members()))
 
     def _is_remote(self, member: Member) -> bool:
         server = parse_server(member)

@@ -71,15 +71,21 @@ def _ignore(reason: str) -> None:
     pass
 
 
-async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = _ignore) -> bool:
+async def join_pool(
+    plan: Plan,
+    join: Join,
+    on_failure: Callable[[str], None] = _ignore,
+    list_addresses: Callable[[], list[str]] | None = None,
+) -> bool:
     """Join a pool according to a plan; returns False on permanent failure, as the agent must not run without its pool.
 
-    `on_failure` is called with the reason for each failure, and finally with "".
+    `on_failure` is called with the reason for each failure, and finally with "". `list_addresses` replaces the plan's
+    addresses before each attempt; none ends the attempts.
     """
     intervals, pauses = 0, retry_delays(max(plan.interval, MIN_INTERVAL))
-    while plan.addresses and plan.is_wanted():
+    while plan.is_wanted() and (addresses := list_addresses() if list_addresses else plan.addresses):
         try:
-            joined = await join(await _resolve_addresses(plan))
+            joined = await join(await _resolve_addresses(plan.pool, addresses))
             on_failure("")
             log.info("Join cluster completed. Synced with initial agents: cluster=%s num_agents=%d", plan.pool, joined)
             return True
@@ -103,14 +109,19 @@ def has_servers(members: Iterable[Member], besides: Container[str] = ()) -> bool
 
 
 async def stay_joined(
-    plan: Plan, join: Join, has_servers: Callable[[], bool], on_failure: Callable[[str], None] = _ignore
+    plan: Plan, join: Join, list_addresses: Callable[[], list[str]], on_failure: Callable[[str], None] = _ignore
 ) -> None:
-    """Rejoin whenever the pool has no live server: all may have been replaced by new ones that know no agents."""
-    while plan.addresses:
+    """Join again whenever `list_addresses` returns some.
+
+    All servers may have been replaced by new ones that know no agents, and after days of partition both sides have
+    forgotten each other.
+    """
+    while True:
         await asyncio.sleep(max(plan.interval, MIN_INTERVAL))
-        if not has_servers() and plan.is_wanted():
-            log.info("no server is responding, joining again: cluster=%s", plan.pool)
-            await join_pool(plan._replace(attempts=0), join, on_failure)
+        if plan.is_wanted() and list_addresses():
+            log.info("servers are not responding, joining again: cluster=%s", plan.pool)
+            await join_pool(plan._replace(attempts=0), join, on_failure, list_addresses)
+            on_failure("")
 
 
 def retry_delays(interval: float) -> Iterator[tuple[float, bool]]:
@@ -128,9 +139,9 @@ def retry_delays(interval: float) -> Iterator[tuple[float, bool]]:
         yield interval, True
 
 
-async def _resolve_addresses(plan: Plan) -> list[str]:
+async def _resolve_addresses(pool: str, places: list[str]) -> list[str]:
     """Return the addresses to join now. Raises JoinError when there are none."""
-    addresses = await discover_addresses(plan.pool, plan.addresses)
+    addresses = await discover_addresses(pool, places)
     if not addresses:
         raise JoinError("No servers to join")
     return addresses

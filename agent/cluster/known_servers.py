@@ -16,40 +16,79 @@ from model.go.errors import format_address
 log = logging.getLogger("lictor.agent")
 
 FILE = "known-servers"
+WAN_FILE = "known-wan-servers"
+"""The servers of the other datacenters."""
 
 
 def add_known_servers(config: Config, data_dir: Path | None) -> Config:
     """Return the configuration with the stored addresses first in `retry_join`."""
     if not config.remember_servers or data_dir is None:
         return config
-    try:
-        known = parse_join_addresses(FILE, (data_dir / FILE).read_text("ascii").split())
-    except FileNotFoundError:
-        return config
-    except (OSError, ValueError, ConfigError) as error:
-        log.warning("ignoring the stored addresses of servers: file=%s error=%s", data_dir / FILE, error)
-        return config
+    known = _read_addresses(data_dir / FILE)
     if config.gossip.is_enabled:  # It may have run without.
         known = [address for address in known if not address.endswith(f":{config.ports.server}")]
     return msgspec.structs.replace(config, retry_join=list(dict.fromkeys((*known, *config.retry_join))))
 
 
-class KnownServers:
-    """Writes the addresses of the other servers whenever they change."""
+def _read_addresses(path: Path) -> list[str]:
+    try:
+        return parse_join_addresses(path.name, path.read_text("ascii").split())
+    except FileNotFoundError:
+        return []
+    except (OSError, ValueError, ConfigError) as error:
+        log.warning("ignoring the stored addresses of servers: file=%s error=%s", path, error)
+        return []
 
-    def __init__(self, node_name: str, data_dir: Path) -> None:
-        self._node_name = node_name
-        self._path = data_dir / FILE
-        self._stored: list[str] = []
+
+class KnownServers:
+    """The addresses of this datacenter's other servers, and of those of other datacenters; none without a directory."""
+
+    def __init__(self, data_dir: Path | None) -> None:
+        self._lan = _AddressFile(data_dir / FILE) if data_dir is not None else None
+        self._wan = _AddressFile(data_dir / WAN_FILE) if data_dir is not None else None
+
+    @property
+    def lan(self) -> list[str]:
+        return self._lan.addresses if self._lan is not None else []
+
+    @property
+    def wan(self) -> list[str]:
+        return self._wan.addresses if self._wan is not None else []
+
+    async def update_lan(self, servers: list[Member]) -> None:
+        """Store the other servers of this datacenter."""
+        if self._lan is not None:
+            await self._lan.update(servers)
+
+    async def update_wan(self, servers: list[Member], is_separated: bool) -> None:
+        """Store the servers of other datacenters; `is_separated` if an operator has removed all of them."""
+        if self._wan is not None:
+            await (self._wan.store([]) if is_separated else self._wan.update(servers))
+
+
+class _AddressFile:
+    """Writes the addresses of servers to a file whenever they change."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._stored = _read_addresses(path)
+        self.addresses = self._stored
+        """The last known ones, even if the disk is full."""
         self._lock = asyncio.Lock()
 
     async def update(self, servers: Iterable[Member]) -> None:
-        """Store the servers that have not left. An empty list is not stored: it would be of no use."""
-        others = (item for item in servers if item.name != self._node_name)
-        present = (item for item in others if item.status in (Status.ALIVE, Status.FAILED))
-        addresses = sorted(format_address(item.address, item.port) for item in present)
+        """Store the servers that have not left, if one is alive.
+
+        During a long outage the pool forgets them one by one, and the last one may be the wrong one to remember.
+        """
+        present = [item for item in servers if item.status in (Status.ALIVE, Status.FAILED)]
+        if any(item.status is Status.ALIVE for item in present):
+            await self.store(sorted(format_address(item.address, item.port) for item in present))
+
+    async def store(self, addresses: list[str]) -> None:
+        self.addresses = addresses
         async with self._lock:
-            if not addresses or addresses == self._stored:
+            if addresses == self._stored:
                 return
             try:
                 await asyncio.to_thread(write_atomically, self._path, "".join(f"{a}\n" for a in addresses).encode())

@@ -93,6 +93,8 @@ class Facts(NamedTuple):
     loopback: LoopbackFacts = LoopbackFacts()
     spiffe: SpiffeFacts = SpiffeFacts()
     proxies: ProxyFacts = ProxyFacts()
+    raft_voters: Mapping[str, str] = {}
+    """On a server, `ip:port` of the voters by their IDs."""
 
     @property
     def has_leader(self) -> bool:
@@ -182,7 +184,8 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
     servers = drop_former_names([info for member in facts.members if (info := parse_server(member)) is not None])
     present = [info for info in servers if info.status is not Status.LEFT]
     alive = [info for info in present if info.status is Status.ALIVE]
-    expected = max((len(present), *(info.expect for info in alive)))
+    forgotten = sorted(facts.raft_voters[key] for key in facts.raft_voters.keys() - {info.id for info in present})
+    expected = max((len(present) + len(forgotten), *(info.expect for info in alive)))
     text = f"{len(alive)} of {expected} servers alive"
     if len(kinds := sorted({info.segments for info in alive})) > 1:
         groups = " / ".join(", ".join(info.name for info in alive if info.segments == kind) for kind in kinds)
@@ -194,14 +197,19 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
             advice += f" If this host or the servers have new addresses: {_REJOIN}"
         yield Finding(Result.FAULT, "servers", "no server is known", _find_cause(facts) or advice)
     elif len(alive) < expected:
-        failed = ", ".join(info.name for info in present if info.status is not Status.ALIVE)
+        failed = ", ".join((*(info.name for info in present if info.status is not Status.ALIVE), *forgotten))
         advice = f"Start {failed} again." if failed else "Start the others; if they run, use `lictor check` there."
-        if failed and not facts.unavailability:
+        if forgotten and not facts.unavailability:
+            advice += f" If it is gone for good: lictor operator raft remove-peer -address={forgotten[0]}"
+        elif failed and not facts.unavailability:
             advice += " If one is gone for good: lictor force-leave NAME"
         elif not alive and facts.is_invited:
             advice += f" If they have moved, or were restored on other hosts: {_REJOIN}"
         result = Result.FAULT if facts.unavailability else Result.WARNING
         yield Finding(result, "servers", text, _find_cause(facts) or advice)
+    elif facts.raft_voters and len(facts.raft_voters) < min(3, sum(info.voter for info in alive)):
+        advice = "Stop no server until `lictor operator raft list-peers` shows the others as voters."
+        yield Finding(Result.WARNING, "servers", f"{text}, but only {len(facts.raft_voters)} may vote", advice)
     elif len(alive) == 2:
         yield Finding(Result.WARNING, "servers", f"{text}: the cluster stops when one fails", "Add a third server.")
     else:

@@ -12,6 +12,7 @@ from model.go.errors import format_address
 
 GOSSIP_PORT = 8301
 """The port of `retry_join` addresses without one."""
+_ELECTING = "the servers are about to elect a leader; if that takes longer than a few seconds, their logs say why"
 
 
 class ClusterView(NamedTuple):
@@ -27,6 +28,8 @@ class ClusterView(NamedTuple):
     join_failure: str = ""
     name_conflict: str = ""
     may_name: bool = True
+    raft_voters: Sequence[str] = ()
+    """On a server that has been in a cluster: `ip:port` of the voters, which the pool may have forgotten."""
 
     def list_servers(self, servers: Sequence[ServerInfo]) -> str:
         """Return the names of servers, or their addresses."""
@@ -48,6 +51,16 @@ def explain_unavailability(view: ClusterView) -> str:
     if failed and len(voters) <= total // 2:
         gone = view.list_servers(failed)
         return f"{len(failed)} of {total} servers are not responding ({gone}): start them again with their data"
+    present = {info.address for info in voters}
+    if absent := [address for address in view.raft_voters if address not in present]:
+        count = len(view.raft_voters)
+        if len(absent) >= count / 2:
+            return (
+                f"{len(absent)} of {count} servers are not responding ({', '.join(absent)}): start them again with "
+                "their data, or repair the network to them"
+            )
+    if view.raft_voters:
+        return _ELECTING
     if len(voters) < expect:
         member = alive[0][0]
         address = member.address if member.port == GOSSIP_PORT else format_address(member.address, member.port)
@@ -63,10 +76,10 @@ def explain_unavailability(view: ClusterView) -> str:
         return f"the servers do not agree on bootstrap_expect ({expected}): give all of them the same number"
     if not expect and not any(info.bootstrap for _, info in alive):
         return (
-            "no server may bootstrap a cluster: start the first one with -bootstrap-expect=1, or join an existing "
-            "cluster"
+            "no server leads, and none may bootstrap a cluster. If there has been one, `lictor check` on a server "
+            "names those that are missing. Only for a new cluster, start its first server with -bootstrap-expect=1"
         )
-    return "the servers are about to elect a leader; if that takes longer than a few seconds, their logs say why"
+    return _ELECTING
 
 
 def _explain_missing_servers(view: ClusterView, gone: Sequence[ServerInfo]) -> str:

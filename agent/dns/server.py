@@ -14,6 +14,7 @@ from agent.dns.recursors import MAX_FORWARDED
 from agent.dns.udp import ANCILLARY_SIZE, Ancillary, report_destinations, send_response
 from agent.dns.wire import SERVFAIL, echo_error
 from eventloop.cpu_time import account_for
+from eventloop.open_files import is_in_reserve
 from eventloop.reserved_ports import listen_at, take
 from eventloop.resolver import resolve_host
 from eventloop.tasks import Tasks
@@ -155,7 +156,7 @@ class DnsServer:
                 send_response(udp, response, client, ancillary)
 
     async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._tcp_tasks >= MAX_PENDING:
+        if self._tcp_tasks >= MAX_PENDING or is_in_reserve(writer.transport):
             writer.close()
             return
         self._tcp_tasks += 1

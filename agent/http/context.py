@@ -80,6 +80,10 @@ class AgentContext(Protocol):
         """Why `retry_join` has not succeeded yet; "" once it has."""
 
     @property
+    def raft_voters(self) -> dict[str, str]:
+        """`ip:port` of the voters by their IDs, as this server last knew them; none on a client."""
+
+    @property
     def login_codes(self) -> LoginCodes:
         """The codes of `lictor ui`."""
 

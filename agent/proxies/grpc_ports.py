@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Protocol
 
+from eventloop.open_files import is_in_reserve
 from eventloop.reserved_ports import listen_at
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
 from rpc.contexts import VERSIONS
@@ -102,17 +103,19 @@ class _CountedConnection(asyncio.Protocol):
         self.resume_writing = inner.resume_writing  # type: ignore[method-assign]
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection; abort it above the limit."""
+        """Count the connection; abort it above the limit, or if the agent is short of descriptors."""
+        assert isinstance(transport, asyncio.Transport)
         self._client = peer_host(transport.get_extra_info("peername"))
         self._clients[self._client] += 1
         self._inner.connection_made(transport)
-        if self._clients[self._client] > MAX_CONNECTIONS_PER_CLIENT:
+        if is_in_reserve(transport):
+            transport.abort()
+        elif self._clients[self._client] > MAX_CONNECTIONS_PER_CLIENT:
             log.warning(
                 "refused a gRPC connection, too many from one address: address=%s limit=%d",
                 self._client,
                 MAX_CONNECTIONS_PER_CLIENT,
             )
-            assert isinstance(transport, asyncio.Transport)
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -15,6 +15,7 @@ from agent.http.transport.unix_sockets import bind_unix
 from agent.workload_api.attestation import LocalCaller, attest
 from agent.workload_api.identities import WorkloadIdentities
 from agent.workload_api.methods import WorkloadMethods
+from eventloop.open_files import is_reserved_descriptor
 from eventloop.tasks import Tasks
 from model.go.errors import system_text
 from model.operating_system import HAS_ABSTRACT_SOCKETS
@@ -70,6 +71,10 @@ class WorkloadListener:
             except OSError as error:  # Such as too many open files.
                 self._warn(system_text(error))
                 await asyncio.sleep(1.0)
+                continue
+            if is_reserved_descriptor(connection.fileno()):
+                connection.close()
+                await asyncio.sleep(0)  # Accepting does not yield while callers are waiting.
                 continue
             self._tasks.run("attesting a caller", self._serve(connection)).add_done_callback(lambda _: turns.release())
             await turns.acquire()

@@ -201,6 +201,7 @@ class Reconciler:
                 return
             self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
+                await self._remove_replaced_server(member)
                 await self._add_to_raft(member)
                 await self._replace_predecessor(member)
             request = missing_registration(self._context.fsm.store, member, self._context.datacenter)
@@ -249,6 +250,23 @@ class Reconciler:
         else:
             log.warning("a removed server is running and cannot take part in Raft, stop it: name=%s", server.name)
         return True
+
+    async def _remove_replaced_server(self, member: Member) -> None:
+        """Remove the server whose name a member with another ID has taken, while the catalog still tells its ID.
+
+        The pool has forgotten it, so autopilot would count it as a voter for minutes.
+        """
+        node, node_id = self._context.fsm.store.catalog.node(member.name), member.tags.get("id", "").lower()
+        if node is None or not node_id or node.id.lower() == node_id:
+            return
+        former = next((server.id for server in self._raft.servers if server.id.lower() == node.id.lower()), None)
+        if former is None or any(server.id == former for server in self._context.server_members()):
+            return
+        log.info("removing a server that was replaced from Raft: id=%s name=%s", former, member.name)
+        try:
+            await self._raft.remove_server(former, timeout=10.0)
+        except ConfigurationError as error:
+            raise RpcError(f"cannot remove its predecessor from Raft yet: {error}") from None
 
     async def _add_to_raft(self, member: Member) -> None:
         server = parse_server(member)

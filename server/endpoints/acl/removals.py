@@ -23,6 +23,7 @@ from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local, write
 from server.query.writes import confirm_leadership, propose, serialize_writes
+from server.raft.errors import RaftError
 
 PREFIX = "lictor-removed/"
 CALL_TIMEOUT = 1.5
@@ -69,11 +70,24 @@ async def record_removal(context: Context, args: RemovalRequest) -> list[str]:
 @serialize_writes
 async def _write_tombstones(context: Context, node: str) -> None:
     keys = [id_key(server.id) for server in map(parse_server, context.find_in_pools(node)) if server is not None]
+    forgotten = _find_forgotten_member(context, node)
+    keys += map(id_key, forgotten)
     if _is_invited(context, node):
         keys.append(_name_key(node))
     for key in keys:
         entry = SystemMetadataEntry(key=key, value=node)
         await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+    for server_id in forgotten:  # One that the pool knows is removed when it is forced to leave.
+        try:
+            await context.raft.remove_server(server_id)
+        except RaftError as error:
+            raise RpcError(f"cannot remove {node} from Raft: {error}") from None
+
+
+def _find_forgotten_member(context: Context, node: str) -> list[str]:
+    """Return the ID of a node if Raft has it, although the pool does not: all servers have restarted without it."""
+    row, in_pool = context.fsm.store.catalog.node(node), {member.id for member in context.server_members()}
+    return [server.id for server in context.raft.servers if row and server.id == row.id and server.id not in in_pool]
 
 
 async def delete_tombstones(context: Context, node: str, node_id: str) -> None:

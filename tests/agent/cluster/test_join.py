@@ -103,18 +103,18 @@ async def test_the_coordinate_is_reported_periodically(monkeypatch: pytest.Monke
 
 
 async def test_an_agent_that_lost_all_servers_rejoins() -> None:
-    joins, looks = Joins(1), [True, False, True]
+    joins, looks = Joins(1), [[], ["b"], ["b"], ["moved"], []]
     over = asyncio.Event()
 
-    def look() -> bool:
+    def look() -> list[str]:
         if not looks:
             over.set()
-        return looks.pop(0) if looks else True
+        return looks.pop(0) if looks else []
 
     staying = asyncio.create_task(stay_joined(Plan("LAN", ["b"], 0.001, 1), joins, look))
     await asyncio.wait_for(over.wait(), 60)
     staying.cancel()
-    assert joins.asked == [["b"], ["b"]], "as often as it takes, and only while there is none"
+    assert joins.asked == [["b"], ["moved"]], "as often as it takes, and only while there is none"
 
 
 def test_only_live_servers_outside_excluded_datacenters_count() -> None:

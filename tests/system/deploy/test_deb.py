@@ -126,7 +126,10 @@ def keep_the_user_of_sidecars_that_need_it(machine):
 def identify_a_unit(machine):
     service = 'service { name = "job", identity { unit = "job.service" } }'
     write(machine, "/etc/lictor.d/spiffe.hcl", f'workload_api {{ socket = "{SOCKET}" }}\n{service}')
+    agent = "/proc/$(systemctl show --value --property=MainPID lictor)/root"
+    machine.type(f"sudo touch /run/lictor/mounted {agent}/tmp/of-the-activator; test ! -e /tmp/of-the-activator")
     machine.type("sudo systemctl restart lictor")
+    machine.type(f"sudo test -e /run/lictor/mounted -a -e {agent}/tmp/of-the-activator")
     headers = "-H 'content-type: application/grpc' -H 'workload.spiffe.io: true'"
     fetch = f"curl -si --http2-prior-knowledge --unix-socket {SOCKET} {headers} --data-binary @- {FETCH_JWT}"
     for unit, expected in (("job", "/svc/job"), ("other", "in other.service")):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from agent.cli.commands.cluster.host import SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR, Host
+from agent.cli.commands.cluster.lock_holder import find_lock_holder
 from agent.cli.errors import CommandError
 from eventloop.launcher import COMMAND_LINE, compose_command
 from model.durable_files import make_directory, write_atomically
@@ -196,10 +197,11 @@ class BackgroundProcess:
             return True
         if not self.is_running():
             return False
-        try:
-            os.kill(int(self._pid_file.read_text()), signal.SIGTERM)
-        except (OSError, ValueError):
-            raise CommandError("This agent was not started by `lictor cluster`: stop it as it was started") from None
+        if (holder := find_lock_holder(self._lock_file)) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(holder, signal.SIGTERM)
+        elif self.is_running():
+            raise CommandError("The agent runs as another user, or in a container: stop it as it was started")
         deadline = time.monotonic() + STOP_TIMEOUT
         while self.is_running():
             if time.monotonic() > deadline:
@@ -231,7 +233,8 @@ class BackgroundBackup(BackgroundProcess):
             fcntl.flock(lock, fcntl.LOCK_EX)
             arguments = ["snapshot", "agent", f"-config-dir={self._host.backup_dir}"]
             process = _start_process(arguments, stdout=log, stderr=log, pass_fds=[lock.fileno()])
-        self._pid_file.write_text(str(process.pid))
+        with contextlib.suppress(OSError):  # The disk is full.
+            self._pid_file.write_text(str(process.pid))
         return process
 
 

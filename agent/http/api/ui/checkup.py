@@ -248,6 +248,7 @@ async def collect_facts(
         datacenter=config.datacenter,
         audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
         has_namespaces=agent.namespaces.enabled,
+        raft_voters=agent.raft_voters,
         is_invited=config.remember_servers and config.auto_encrypt.tls,
         releases={member.name: read_release(member) for member in members if member.status is Status.ALIVE},
     )

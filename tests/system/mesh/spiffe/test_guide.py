@@ -44,10 +44,11 @@ def test_the_guide_works(tmp_path_factory):
 
         keys = host.type("curl -s 127.0.0.1:8500/v1/connect/oidc/keys")
         host.type(GATEWAY_FILES)
+        assert host.run("echo 443 >/proc/sys/net/ipv4/ip_unprivileged_port_start", user=False)[0] == 0
         host.type(re.search("`(lictor connect envoy .*?)`", (ROOT / PAGE).read_text())[1] + " >edge.log 2>&1 &")
         address = json.loads(host.get("/v1/catalog/nodes"))[0]["Address"]
-        host.until(f"curl -sSk https://{address}:9443/v1/connect/oidc/keys || tail edge.log", keys)
-        assert "404" in host.refused(f"curl -fsSk https://{address}:9443/v1/status/leader")
+        host.until(f"curl -sSk https://{address}/v1/connect/oidc/keys || tail edge.log", keys)
+        assert "404" in host.refused(f"curl -fsSk https://{address}/v1/status/leader")
         host.type("lictor snapshot save a.snap && lictor connect ca rotate-jwt-key -revoke")
         host.type("lictor snapshot restore a.snap && lictor cluster stop && lictor cluster start")
         host.until("curl -s 127.0.0.1:8500/v1/connect/oidc/keys", keys)
