@@ -16,6 +16,7 @@ from agent.cluster.attachment.driver import Attachment
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
+from agent.cluster.generation_file import load_generations
 from agent.cluster.known_servers import KnownServers
 from agent.cluster.namespaced_caller import NamespacedCaller
 from agent.cluster.namespaces import NamespaceSwitch
@@ -118,7 +119,8 @@ class Agent:
         of auto-config, if it is enabled. Raises ConfigError.
         """
         check_policies(config.acl)
-        store_server_certificate(config)
+        generations = load_generations(config, data.path)
+        store_server_certificate(config, generations.own)
         check_tls_for_checks(config)
         self.config = config
         self.argv = list(argv)
@@ -133,7 +135,7 @@ class Agent:
         self.shutdown_signal = ShutdownSignal()
 
         # Access to the cluster.
-        self.security = Security(rpc_rules(config))
+        self.security = Security(rpc_rules(config), generations)
         self.tokens = tokens = AgentTokens(config.acl, data.path)
         self.server_role = role = self._create_server_role() if config.server else None
         self.server = server = role.server if role is not None else None

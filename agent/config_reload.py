@@ -20,7 +20,7 @@ from agent.services.registrations import Registrations
 from agent.telemetry.logs import LEVELS, set_level
 from model.durable_files import StorageError
 from model.go.json import JsonError
-from rpc.security import TlsRules
+from rpc.security import Security, TlsRules
 
 log = logging.getLogger("lictor.agent")
 
@@ -39,6 +39,10 @@ class ReloadableAgent(Protocol):
     argv: list[str]
     auto_config_settings: dict[str, Any] | None
     """The settings from `auto_config`."""
+
+    @property
+    def security(self) -> Security:
+        """The rules for RPC, and the agent's generation."""
 
     @property
     def tls_manager(self) -> TlsManager:
@@ -63,7 +67,7 @@ async def reload(agent: ReloadableAgent) -> str:
     config = merge_reloadable(agent.config, fresh)
     try:
         if config.tls.internal_rpc.ca_key_file:
-            await asyncio.to_thread(store_server_certificate, config)
+            await asyncio.to_thread(store_server_certificate, config, agent.security.generations.own)
         rules = rpc_rules(config, agent.tls_manager.credentials)
         https = https_context(config, agent.tls_manager.credentials)
         grpc_context(config, agent.tls_manager.credentials)
@@ -97,7 +101,7 @@ def merge_reloadable(current: Config, loaded: Config) -> Config:
         loaded.http, block_endpoints=current.http.block_endpoints, max_header_bytes=current.http.max_header_bytes
     )
     changed["ui_settings"] = msgspec.structs.replace(loaded.ui_settings, folder=current.ui_settings.folder)
-    return msgspec.structs.replace(current, **changed)
+    return msgspec.structs.replace(current, set_keys=loaded.set_keys, **changed)
 
 
 def list_watched_paths(argv: list[str], config: Config) -> list[str]:

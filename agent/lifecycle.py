@@ -19,6 +19,7 @@ from agent import config_reload
 from agent.agent import Agent
 from agent.cluster.client import Client
 from agent.cluster.coordinates import read_coordinates, report_coordinates
+from agent.cluster.generation_file import store_generations
 from agent.cluster.known_servers import add_known_servers
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import load_config
@@ -288,8 +289,11 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     """Start the background tasks."""
     config, tasks, delegate = agent.config, agent.tasks, agent.delegate
     tasks.keep("removing services that have been critical for too long", agent.registrations.reap_forever)
-    if agent.server is not None and (data_dir := agent.data.path) is not None:
-        tasks.keep("updating the last-seen timestamp", lambda: _update_last_seen(data_dir))
+    generations = agent.security.generations
+    if (data_dir := agent.data.path) is not None:
+        tasks.keep("storing the cluster's generation", lambda: store_generations(generations, data_dir))
+        if agent.server is not None:
+            tasks.keep("updating the last-seen timestamp", lambda: _update_last_seen(data_dir))
     tasks.keep("expiring unused cache entries", lambda: expire_periodically(agent))
     tasks.keep("rechecking the tokens of Envoys", agent.xds_server.recheck_tokens_forever)
     tasks.keep("checking whether proxies are up to date", agent.proxy_monitor.run)
@@ -300,7 +304,9 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         manager = agent.tls_manager
         tasks.keep(
             "renewing the server's certificate",
-            lambda: renew_server_certificate(lambda: agent.config, lambda: manager.update(manager.credentials)),
+            lambda: renew_server_certificate(
+                lambda: agent.config, generations, lambda: manager.update(manager.credentials)
+            ),
         )
     if config.signs_client_certificates:
         tasks.keep(

@@ -129,7 +129,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             segments=config.gossip.segments,
             data_dir=data.path,
             use_consul_data=config.use_consul_data,
-            is_invited=bool(config.tls.internal_rpc.ca_key_file),
+            is_invited=config.is_invited,
             bootstrap=config.bootstrap,
             bootstrap_expect=config.bootstrap_expect,
             raft_multiplier=config.raft_multiplier,

@@ -9,6 +9,7 @@ from gossip.core import Member, Status
 from gossip.interface import SERVER_ROLE as SERVER_ROLE
 from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
 from model.compat.log_formats import CURRENT_FORMAT, LogFormat
+from model.generations import Generation, KnownGenerations, parse_generation
 
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
@@ -17,6 +18,11 @@ NAMESPACES_TAG = "ft_ns"
 """A server has it once namespaces are enabled."""
 SEGMENTS_TAG = "segments"
 """A server with network segments has a checksum of their names in it."""
+GENERATION_TAG = "gen"
+"""A server that admits hosts by invitation has its `Generation` in it."""
+VOUCHED_TAG = "gen_peers"
+"""The beginnings of the IDs of those members of a server's Raft that have no `GENERATION_TAG`."""
+_VOUCHED_LENGTH, _MAX_VOUCHED = 6, 10
 NEW_LEADER_EVENT = "consul:new-leader"
 """The user event of a new leader; its payload is the name of the node."""
 RELEASE_PREFIX = "lictor-"
@@ -47,6 +53,9 @@ class ServerInfo:
     release: str = ""
     segments: str = ""
     """Its `SEGMENTS_TAG`."""
+    generation: Generation | None = None
+    vouched: tuple[str, ...] = ()
+    """The parts of its `VOUCHED_TAG`."""
 
 
 def _integer_tag(tags: dict[str, str], key: str, default: int | None = None) -> int | None:
@@ -93,7 +102,35 @@ def parse_server(member: Member) -> ServerInfo | None:
         log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or untagged_format,
         release=read_release(member),
         segments=tags.get(SEGMENTS_TAG, ""),
+        generation=parse_generation(tags.get(GENERATION_TAG, "")),
+        vouched=tuple(filter(None, tags.get(VOUCHED_TAG, "").split(","))),
     )
+
+
+def generation_tags(generation: Generation, untagged_ids: Iterable[str]) -> dict[str, str]:
+    """Return a server's tags for its generation, given the members of its Raft that have no such tags."""
+    vouched = ",".join(sorted(server_id[:_VOUCHED_LENGTH] for server_id in untagged_ids)[:_MAX_VOUCHED])
+    return {GENERATION_TAG: generation.format()} | ({VOUCHED_TAG: vouched} if vouched else {})
+
+
+def check_generation(generations: KnownGenerations, member: Member) -> str:
+    """Return why a live member must be kept out of a pool, as a server of another generation; "" to admit it."""
+    if GENERATION_TAG not in member.tags:
+        return ""
+    refusal = generations.explain_refusal(member.tags.get("dc", ""), parse_generation(member.tags[GENERATION_TAG]))
+    return refusal and f"the server {member.name} {refusal}"
+
+
+def select_usable(generations: KnownGenerations, servers: Iterable[ServerInfo]) -> list[ServerInfo]:
+    """Return those of one datacenter's servers to which calls may go.
+
+    A server without a generation may be a copy, or a former server, of a release before 0.9. So while a server with a
+    generation is alive, that one has to vouch for it.
+    """
+    admitted = [info for info in servers if not generations.explain_refusal(info.datacenter, info.generation)]
+    vouching = [info for info in admitted if info.generation is not None and info.status is Status.ALIVE]
+    vouched = tuple(prefix for info in vouching for prefix in info.vouched)
+    return [info for info in admitted if not vouching or info.generation is not None or info.id.startswith(vouched)]
 
 
 def drop_former_names(servers: Sequence[ServerInfo]) -> list[ServerInfo]:

@@ -172,6 +172,12 @@ class Gossip:
         return keyring.primary if keyring is not None else b""
 
     @property
+    def installed_keys(self) -> list[bytes]:
+        """All keys, the primary one first."""
+        keyring = self._settings.envelope.keyring
+        return keyring.keys if keyring is not None else []
+
+    @property
     def is_started(self) -> bool:
         """True once `start` has succeeded."""
         return self._core is not None
@@ -312,6 +318,13 @@ class Gossip:
             is_known, self._snapshot_text, self._next_snapshot = True, text, time.monotonic()
         self._flush()
         return is_known
+
+    def forget_outsiders(self) -> None:
+        """Drop the servers that are gone and would not be admitted again, without telling other members."""
+        for member in self.servers():
+            if member.status in (Status.FAILED, Status.LEFT) and self._settings.find_outsider(member):
+                self.core.serf.remove_member(member.name, is_forced=True)
+        self._flush()
 
     async def keys(self, operation: str, key: bytes = b"", relay_factor: int = 0) -> KeyReport:
         """List or change all members' keys (`key_answers.OPERATIONS`), and wait for all responses or the timeout.
@@ -493,6 +506,8 @@ class Gossip:
             raise GossipError(f"remote error: {wire.string_field(response.fields, 'Error')[:500]}")
         if response.kind != wire.PUSH_PULL:
             raise GossipError(f"received invalid msgType ({response.kind}), expected pushPullMsg (6)")
+        if outsider := core.exchange.find_outsider(response.nodes):
+            raise GossipError(f"merge refused: {outsider}")
         await self._merge(response, join)
 
     async def _stream_ping(self, ping: StreamPing) -> None:
@@ -541,6 +556,10 @@ class Gossip:
                 send(writer, envelope.wrap_stream(wire.message(wire.ACK, body), dialled=False))
                 await writer.drain()
         elif message.kind == wire.PUSH_PULL:
+            if outsider := core.exchange.find_outsider(message.nodes):  # It must not learn of this pool's members.
+                send(writer, envelope.wrap_stream(error_message(f"merge refused: {outsider}"), dialled=False))
+                await writer.drain()
+                raise GossipError(f"merge refused: {outsider}")
             state = await _join_parts(core.exchange.encode_steps(message.join))
             send(writer, envelope.wrap_stream(state, dialled=False))
             await writer.drain()

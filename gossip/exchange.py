@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 
 from gossip import wire
-from gossip.interface import Status, UserEvent
+from gossip.interface import SERVER_ROLE, Status, UserEvent
 from gossip.members import AliveClaim, Node, State
 from gossip.pool import SMALL_POOL, Pool
 from gossip.serf.intents import Serf
@@ -69,6 +69,16 @@ class Exchange:
                 "StatusLTimes": {name: entry.ltime for name, entry in members.items()},
             },
         )
+
+    def find_outsider(self, nodes: list[dict[str, Any]]) -> str:
+        """Return why another member's state is that of another pool; "" if it is not. Raises GossipError."""
+        role = SERVER_ROLE.encode()
+        for fields in nodes:
+            if not fields.get("State") and role in wire.bytes_field(fields, "Meta"):  # It may be a live server.
+                claim = AliveClaim.decode(fields, "Name")
+                if reason := self._table.find_outsider(claim):
+                    return reason
+        return ""
 
     def merge_steps(self, nodes: list[dict[str, Any]], user: bytes, join: bool, ignore_old: bool) -> Iterator[None]:
         """Merge another member's state, in batches.

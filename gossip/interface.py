@@ -217,6 +217,8 @@ class Settings:
 
     Args:
     admit: called for every member that is new or changed; returns a reason to keep it out, or "".
+    find_outsider: called for live servers; returns why one belongs to another pool that has the same keys, or "".
+        No state is exchanged with a member that lists such a server.
     allowed: called with the address of every member and of every sender of claims; False keeps it out.
     envelope: how packets and streams are encrypted, if they are.
     coordinates: compute this member's network coordinate, and publish it.
@@ -233,3 +235,4 @@ class Settings:
     envelope: Envelope = field(default_factory=Envelope)
     save_keys: Callable[[list[bytes]], str] = _discard_keys
     coordinates: bool = True
+    find_outsider: Callable[[Member], str] = _admit_all

@@ -57,7 +57,13 @@ class PoolOptions:
     coordinates: bool = True
 
     def settings(
-        self, name: str, address: str, port: int, tags: dict[str, str], admit: Callable[[Member], str]
+        self,
+        name: str,
+        address: str,
+        port: int,
+        tags: dict[str, str],
+        admit: Callable[[Member], str],
+        find_outsider: Callable[[Member], str] = lambda member: "",
     ) -> Settings:
         """Return the settings of a member; opens the keyring. Raises KeyringError."""
         return Settings(
@@ -73,6 +79,7 @@ class PoolOptions:
             ),
             save_keys=self._save_keys,
             coordinates=self.coordinates,
+            find_outsider=find_outsider,
         )
 
     def is_allowed(self, address: str) -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from gossip import wire
-from gossip.interface import EventKind, Member, MemberEvent, Notice, Status, decode_tags, encode_tags
+from gossip.interface import SERVER_ROLE, EventKind, Member, MemberEvent, Notice, Status, decode_tags, encode_tags
 from gossip.members import AliveClaim, Node, State, Suspicion, make_suspicion
 from gossip.pool import Pool, format_address
 from gossip.serf.intents import Serf
@@ -15,6 +15,7 @@ from gossip.versions import MemberVersions, find_incompatibility
 
 MAX_HEALTH_SCORE = 7
 """The worst health score of a member."""
+_SERVER_ROLE = SERVER_ROLE.encode()
 
 
 class MemberTable:
@@ -57,6 +58,13 @@ class MemberTable:
             return problem
         return settings.admit(Member(claim.name, address, claim.port, decode_tags(claim.meta), Status.ALIVE))
 
+    def find_outsider(self, claim: AliveClaim) -> str:
+        """Return why a live member is a server of another pool; "" if it is not."""
+        if _SERVER_ROLE not in claim.meta:
+            return ""
+        member = Member(claim.name, format_address(claim.address), claim.port, decode_tags(claim.meta), Status.ALIVE)
+        return self._pool.settings.find_outsider(member)
+
     def suspect_message(self, node: Node) -> bytes:
         """Return the message that this member suspects another."""
         body = {"From": self._pool.name, "Incarnation": node.incarnation, "Node": node.name}
@@ -80,10 +88,11 @@ class MemberTable:
         pool = self._pool
         if self.is_known(claim):
             return
-        if claim.name == pool.name:
+        reason = self.find_outsider(claim)
+        if claim.name == pool.name and not reason:
             self._on_alive_about_self(claim)
             return
-        reason = self.check_admission(claim)
+        reason = reason or self.check_admission(claim)
         if reason:
             pool.counters.refused += 1
             pool.outbox.append(Notice(f"ignoring alive message for '{claim.name}': {reason}", claim.name))

@@ -1,6 +1,7 @@
 """The text of an invitation to a cluster, and the tokens that a host gets for one. See docs/cluster.md."""
 
 import hashlib
+import hmac
 import re
 import uuid
 from collections.abc import Iterable
@@ -65,6 +66,11 @@ def are_valid_addresses(addresses: tuple[str, ...]) -> bool:
 def fingerprint(der: bytes) -> str:
     """Return the fingerprint of a certificate."""
     return hashlib.sha256(der).hexdigest()
+
+
+def prove_secret(secret: bytes, agent_secret: str) -> str:
+    """Return the proof that the host with an agent's token also has another secret."""
+    return hmac.new(secret, agent_secret.encode(errors="replace"), hashlib.sha256).hexdigest()
 
 
 def agent_accessor(node: str) -> str:

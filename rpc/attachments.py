@@ -21,6 +21,8 @@ class Hello(msgspec.Struct):
     datacenter: str
     token: str = ""
     missed: float = 0.0
+    generation: int = 0
+    """The number of the agent's `Generation`; 0 if it has none."""
 
 
 class AgentMessage(msgspec.Struct, omit_defaults=True, gc=False):

@@ -23,6 +23,10 @@ class ClosedByServer(ConnectionRefusedError):
     """The server accepted the connection, and closed it before it sent anything."""
 
 
+class OtherGeneration(ConnectionRefusedError):
+    """The server has the right CA, but is a restored copy, or was replaced by one."""
+
+
 def _no_datacenter(address: str) -> str:
     return ""
 
@@ -67,6 +71,7 @@ class Dialer:
         if server and self._through_gateways is not None:
             return await self._through_gateways(server, ALPN_PROTOCOLS[first], seconds)
         reader, writer = await self._dial(address, self.security.rules.dial, TLS_FOLLOWS, seconds)
+        self._require_generation(address, writer)
         writer.write(first)
         return reader, writer
 
@@ -75,7 +80,7 @@ class Dialer:
 
         The first releases treat that byte as plain text and close the connection. They expect TLS to be announced as
         for other protocols, which every release supports. The outcome is not cached: a connection lasts as long as its
-        server runs, and the next server may be a later release.
+        server runs, and the next server may be a later release. Raft tells its members by their IDs, not by generation.
         """
         try:
             return await self._dial(address, self.security.rules.dial, RAFT_TLS_FOLLOWS, seconds)
@@ -84,7 +89,15 @@ class Dialer:
 
     async def dial_insecure(self, address: str, context: ssl.SSLContext, seconds: float) -> StreamPair:
         """Connect without a client certificate, for the few methods that allow it. Raises as `dial`."""
-        return await self._dial(address, context, INSECURE_TLS, seconds)
+        reader, writer = await self._dial(address, context, INSECURE_TLS, seconds)
+        self._require_generation(address, writer)
+        return reader, writer
+
+    def _require_generation(self, address: str, writer: asyncio.StreamWriter) -> None:
+        """Close a new connection, before anything is sent, unless its server may be used. Raises OtherGeneration."""
+        if refusal := self.security.check_generation(self._datacenter_of(address), writer.get_extra_info("peercert")):
+            writer.close()
+            raise OtherGeneration(f"{address}: this server {refusal}")
 
     async def _dial(self, address: str, context: ssl.SSLContext | None, first: bytes, seconds: float) -> StreamPair:
         if context is not None:

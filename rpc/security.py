@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 
+from model.generations import CERTIFICATE_PREFIX, KnownGenerations, parse_generation
 from rpc.tls import TlsProtocol
 
 RPC_PROTOCOL, SNAPSHOT_PROTOCOL, GRPC_PROTOCOL = "consul/rpc-multi", "consul/rpc-snapshot", "consul/rpc-grpc"
@@ -63,8 +64,9 @@ class TlsRules:
 class Security:
     """The rules of one agent, shared by everything that accepts or makes connections."""
 
-    def __init__(self, rules: TlsRules = TlsRules()) -> None:
+    def __init__(self, rules: TlsRules = TlsRules(), generations: KnownGenerations | None = None) -> None:
         self._rules = rules
+        self.generations = generations or KnownGenerations()
         self.handshake_timeout = 5.0
         """Seconds for a connection's first byte, and again for the handshake."""
         self.on_change: list[Callable[[TlsRules], None]] = []
@@ -80,6 +82,15 @@ class Security:
         self._rules = rules
         for callback in self.on_change:
             callback(rules)
+
+    def check_generation(self, datacenter: str, certificate: object) -> str:
+        """Return why the server with a certificate, as `getpeercert` returns it, must not be called; "" if it may."""
+        subject = certificate.get("subject", ()) if isinstance(certificate, dict) else ()
+        units = (value for part in subject for key, value in part if key == "organizationalUnitName")
+        text = next(
+            (unit.removeprefix(CERTIFICATE_PREFIX) for unit in units if unit.startswith(CERTIFICATE_PREFIX)), ""
+        )
+        return self.generations.explain_refusal(datacenter, parse_generation(text))
 
     def may_speak_raft(self, tls: TlsProtocol | None) -> bool:
         """Return whether the client of an accepted connection may be a server.

@@ -17,11 +17,11 @@ import msgspec
 
 from eventloop.tasks import Tasks
 from gossip.consul import (
-    NAMESPACES_TAG,
     SEGMENTS_TAG,
     SERVER_ROLE,
     ServerInfo,
     check_admission,
+    check_generation,
     drop_former_names,
     find_log_format,
     list_older_addresses,
@@ -46,7 +46,6 @@ from model.store import topics
 from model.store.row_keys import (
     CoordinateKey,
 )
-from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
@@ -82,6 +81,7 @@ from server.endpoints.views.streams import Read, ViewStreams, Write
 from server.failed_commands import FailedCommands
 from server.fsm import Fsm
 from server.leader.loop import LeaderLoop
+from server.membership.advertiser import TagAdvertiser
 from server.membership.attachment_table import AttachmentTable
 from server.membership.pools import GossipPools
 from server.membership.segments import SegmentPools
@@ -131,6 +131,7 @@ class Server(GossipPools):
         self.datacenter = config.datacenter
         self.primary_datacenter = config.acl.primary_datacenter or config.datacenter
         self.domain = config.domain
+        self.generations = config.security.generations
         self.node_name = config.node_name
         self.limits = config.limits
         self.connect_enabled = config.connect_enabled
@@ -167,6 +168,7 @@ class Server(GossipPools):
             config.ca_config,
             config.alt_domain,
         )
+        self.ca.is_copy = lambda: self.generations.is_copy
         self.auto_encrypt: AutoEncryptOffer | None = None
         self.auto_config: AutoConfigOffer | None = None
         self.join_offer: JoinOffer | None = None
@@ -206,6 +208,7 @@ class Server(GossipPools):
         self.on_leadership_start: Callable[[], None] = lambda: None
         """Called when this server is elected, and when it resumes leading after a restore."""
         self._bootstrap: Bootstrap | None = None
+        self._advertiser: TagAdvertiser
         self._stopped = False
         self._serving = asyncio.Event()
         self._tasks = Tasks(log)
@@ -239,6 +242,10 @@ class Server(GossipPools):
             for bind in {segment.bind for segment in config.segments if segment.rpc_listener}:
                 await self.listener.start(bind, self.rpc_port)
             await self._start_raft()
+            self._advertiser = TagAdvertiser(
+                self.fsm, self.raft, self.generations if config.is_invited else None, self.servers
+            )
+            self._advertiser.follow_state()
             self._serving.set()
             if config.is_invited and await query_removal(self, config.node_id, self.other_servers()):
                 raise ConfigurationError(REMOVED)  # Before clients find it in the pool, and read its old state.
@@ -315,7 +322,7 @@ class Server(GossipPools):
         )
         if config.segments:
             tags[SEGMENTS_TAG] = summarize_segments(segment.name for segment in config.segments)
-        return {**tags, **config.extra_tags}
+        return {**tags, **config.extra_tags, **self._advertiser.compose_generation_tags()}
 
     async def _start_pools(self) -> None:
         config = self.config
@@ -332,6 +339,8 @@ class Server(GossipPools):
                 config.wan or PoolOptions(timing=LOCAL if config.fast else WAN),
                 directory / "remote.snapshot" if directory else None,
                 self.gateway_transport,
+                self.generations,
+                self._find_outsider,
             )
             self.wan = WanPool(wan, self.lan_servers)
             self.wan.gossip.on_event(self._update_older_servers)
@@ -339,7 +348,9 @@ class Server(GossipPools):
             wan_port = await self.wan.start()
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
         tags, admit = self._gossip_tags(wan_port), functools.partial(self._check_admission, "")
-        settings = options.settings(config.node_name, config.advertise, config.gossip_port, tags, admit)
+        settings = options.settings(
+            config.node_name, config.advertise, config.gossip_port, tags, admit, self._find_outsider
+        )
         self.segments.create(config.segments, settings, self._check_admission, directory, options.rejoin_after_leave)
         for pool in self.segments.pools.values():  # First, as other servers ask for them once they see this one.
             pool.on_event(self._on_segment_event)
@@ -351,7 +362,8 @@ class Server(GossipPools):
         if self._leader_loop is not None:  # A single server may lead already, and have a new address.
             self._leader_loop.on_member_event(MemberEvent(EventKind.JOIN, self._gossip.local))
         self.spawn("rejoining the pool", self._rejoin)
-        self.spawn("advertising namespaces", lambda: self._advertise_namespaces(tags))
+        pools = list(self.lan_pools.values()), self.wan.gossip if self.wan is not None else None
+        self.spawn("advertising the state in tags", lambda: self._advertiser.run(*pools))
         if config.segments:
             ask = functools.partial(self.forward, "Status.Segments", Empty())
             self.spawn("joining the segments", lambda: self.segments.join_servers_forever(self.servers, ask))
@@ -361,17 +373,10 @@ class Server(GossipPools):
         """Whether namespaces are enabled in this server's state."""
         return self.fsm.store.namespaces.enabled
 
-    async def _advertise_namespaces(self, tags: dict[str, str]) -> None:
-        """Tell the clients by a gossip tag while namespaces are enabled; a restore may disable them."""
-        is_advertised = False
-        while True:
-            watch, store = Watch(), self.fsm.store
-            store.namespaces.get("", watch)
-            if store.namespaces.enabled != is_advertised:
-                is_advertised = store.namespaces.enabled
-                for segment, pool in self.lan_pools.items():
-                    pool.set_tags({**tags, "segment": segment} | ({NAMESPACES_TAG: "1"} if is_advertised else {}))
-            await watch.until_fired(store.watches)
+    def _find_outsider(self, member: Member) -> str:
+        """A member of this server's Raft is none: it may not have applied a new generation yet."""
+        is_in_raft = any(server.id == member.tags.get("id") for server in self.raft.servers)
+        return "" if is_in_raft else check_generation(self.generations, member)
 
     def _check_admission(self, segment: str, member: Member) -> str:
         config = self.config
@@ -661,6 +666,7 @@ class Server(GossipPools):
                 log_format=info.log_format,
                 release=info.release,
                 segments=info.segments,
+                generation=info.generation,
             )
             for info in self.servers()
         ]

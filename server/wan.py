@@ -10,17 +10,18 @@ import logging
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from eventloop.tasks import Tasks
-from gossip.consul import ServerInfo, check_wan_admission, parse_server
+from gossip.consul import ServerInfo, check_wan_admission, parse_server, select_usable
 from gossip.coordinates import Coordinate
 from gossip.core import EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from gossip.serf.queries import format_host_port
 from gossip.transport import GatewayTransport
+from model.generations import KnownGenerations
 
 log = logging.getLogger("lictor.server")
 
@@ -49,6 +50,8 @@ class WanConfig:
     snapshot: Path | None = None
     gateway_transport: GatewayTransport | None = None
     """The transport to servers of other datacenters that cannot be reached at their addresses."""
+    generations: KnownGenerations = field(default_factory=KnownGenerations)
+    find_outsider: Callable[[Member], str] = lambda member: ""
 
 
 class WanPool:
@@ -59,7 +62,9 @@ class WanPool:
         self._lan_members = lan_members
         self.name = f"{config.node_name}.{config.datacenter}"
         options = config.options
-        settings = options.settings(self.name, config.address, config.port, config.tags, check_wan_admission)
+        settings = options.settings(
+            self.name, config.address, config.port, config.tags, check_wan_admission, config.find_outsider
+        )
         self.gossip = Gossip(
             settings,
             options.bind or config.bind,
@@ -128,12 +133,13 @@ class WanPool:
         gateways.
         """
         gateway_transport = self._config.gateway_transport
+        servers = (info for info in self.servers() if info.datacenter.lower() == datacenter.lower())
         addresses = [
             f"{info.name}/{info.address}"
             if gateway_transport is not None and gateway_transport.is_remote(info.name)
             else info.address
-            for info in self.servers()
-            if info.status is Status.ALIVE and info.datacenter.lower() == datacenter.lower()
+            for info in select_usable(self._config.generations, servers)
+            if info.status is Status.ALIVE
         ]
         random.shuffle(addresses)
         now = time.monotonic()
@@ -151,6 +157,18 @@ class WanPool:
                 self.is_separated = False
             elif self._is_remote(member) and event.is_forced:
                 self.is_separated = all(other.status is Status.LEFT for other in self.list_remote_members())
+            if self._is_remote(member):
+                self._follow_generation(event)
+
+    def _follow_generation(self, event: MemberEvent) -> None:
+        """Follow another datacenter to its rebuilt servers, and forget one whose servers were all forced to leave."""
+        generations, server = self._config.generations, parse_server(event.member)
+        assert server is not None
+        if server.status is Status.ALIVE:
+            generations.follow(server.datacenter, server.generation)
+        elif event.is_forced and not any(info.datacenter == server.datacenter for info in self.servers()):
+            generations.forget(server.datacenter)
+        self.gossip.forget_outsiders()
 
     def list_remote_members(self) -> list[Member]:
         """Return the servers of the other datacenters."""

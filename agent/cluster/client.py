@@ -24,10 +24,12 @@ from gossip.consul import (
     NAMESPACES_TAG,
     NEW_LEADER_EVENT,
     check_admission,
+    check_generation,
     client_tags,
     find_log_format,
     list_older_addresses,
     parse_server,
+    select_usable,
 )
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status, UserEvent
 from gossip.driver import Event, Gossip, JoinError
@@ -136,7 +138,10 @@ class Client(SubscribingCaller):
             member = compose_member(config.node_name, config.node_id.lower(), config.advertise, config.datacenter, tags)
             return Attachment(member, self.pool, self.router, config.token)
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
-        settings = options.settings(config.node_name, config.advertise, config.gossip_port, tags, self._admit)
+        find_outsider = partial(check_generation, config.security.generations)
+        settings = options.settings(
+            config.node_name, config.advertise, config.gossip_port, tags, self._admit, find_outsider
+        )
         snapshot = config.data_dir / "serf" / "local.snapshot" if config.data_dir else None
         return Gossip(settings, options.bind or config.bind, snapshot, options.rejoin_after_leave)
 
@@ -191,12 +196,17 @@ class Client(SubscribingCaller):
                 return
             if server is not None and event.kind is EventKind.FAILED:
                 self.pool.check_liveness(server.address)
+            generations = self.config.security.generations
+            if server is not None and server.status is Status.ALIVE:
+                generations.follow(server.datacenter, server.generation)
             if alive := [member for member in self.gossip.servers() if member.status is Status.ALIVE]:
                 self.has_namespaces = any(NAMESPACES_TAG in member.tags for member in alive)
             if not self.config.has_gossip:
                 return  # Its only server is the one that it is attached to.
             self.pool.older_servers = list_older_addresses(self.gossip.servers())
-            servers = filter(None, map(parse_server, self.gossip.servers()))
+            if isinstance(self.gossip, Gossip):
+                self.gossip.forget_outsiders()
+            servers = select_usable(generations, filter(None, map(parse_server, self.gossip.servers())))
             self.router.update(
                 info.address
                 for info in servers

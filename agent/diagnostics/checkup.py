@@ -20,6 +20,7 @@ from gossip.consul import drop_former_names, find_without_namespaces, parse_serv
 from gossip.core import Member, Status
 from model.errors import NoLeader
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.generations import FIRST, PROMOTE, Generation
 from model.go.durations import SECOND, format_duration
 from model.namespaces import split_namespace
 
@@ -89,7 +90,8 @@ class Facts(NamedTuple):
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
     has_namespaces: bool = False
     is_invited: bool = False
-    """Whether the configuration is like that of a client of `lictor cluster join`."""
+    """Whether the configuration is like one that `lictor cluster` writes."""
+    generation: Generation | None = None
     loopback: LoopbackFacts = LoopbackFacts()
     spiffe: SpiffeFacts = SpiffeFacts()
     proxies: ProxyFacts = ProxyFacts()
@@ -125,6 +127,7 @@ def diagnose(facts: Facts) -> list[Finding]:
     lacks_pool = facts.joining.attached_to is not None or (is_alone and facts.joining.has_key_mismatch)
     return [
         *_check_agent(facts),
+        *_check_generation(facts.generation),
         *diagnose_joining(facts.joining, is_alone, facts.has_leader),
         *_check_leader(facts),
         *_check_servers(facts),
@@ -157,6 +160,14 @@ def _check_agent(facts: Facts) -> Iterator[Finding]:
     yield Finding(Result.OK, "agent", f"{facts.node} is {role} and runs lictor {facts.release}{mode}")
 
 
+def _check_generation(generation: Generation | None) -> Iterator[Finding]:
+    if generation is not None and generation.is_copy:
+        text = f"this is {generation.describe()}; the original's hosts, datacenters, peers and backups do not follow it"
+        yield Finding(Result.WARNING, "cluster", text, f"If the original is lost, run `{PROMOTE}` on a server.")
+    elif generation is not None and generation.number != FIRST:
+        yield Finding(Result.OK, "cluster", f"this is {generation.describe()}")
+
+
 def _find_cause(facts: Facts) -> str:
     """Return a pointer to the finding that explains missing servers which are running; "" if there is none."""
     if facts.joining.name_conflict:
@@ -165,6 +176,8 @@ def _find_cause(facts: Facts) -> str:
         return 'See "joining".'
     if facts.joining.has_key_mismatch:
         return 'Fix the gossip key first: see "joining".'
+    if facts.joining.has_other_generation and not facts.has_leader:
+        return 'See "joining".'
     return 'Fix TLS first: see "TLS".' if facts.tls_failures else ""
 
 

@@ -7,13 +7,15 @@ from agent.diagnostics.findings import Finding, Result, shorten
 from gossip.envelope import NOT_CONFIGURED, NOT_ENCRYPTED
 from gossip.keyring import NO_KEY_FITS
 from model.errors import AccessDenied, DuplicateAgent, NoLeader, classify
+from model.generations import PROMOTE, REPLACED
 
 KEY_PROCEDURE = "docs/members.md#gossip-keys"
 _KEY_MISMATCHES = {
     NO_KEY_FITS: (
         "this agent's gossip key differs from that of {}",
-        "On the agent with the wrong key: stop it, delete data_dir/serf/*.keyring, set `encrypt` to the key that "
-        "`lictor keyring -list` shows on the others, and start it.",
+        "On the host with the wrong key, run `lictor cluster start`. If it was set up by hand: stop it, delete "
+        "data_dir/serf/*.keyring, set `encrypt` to the key that `lictor keyring -list` shows on the others, and start "
+        "it. A restored copy has a key of its own on purpose.",
     ),
     NOT_ENCRYPTED: (
         "this agent has a gossip key, but there is none at {}",
@@ -47,11 +49,19 @@ class JoinFacts(NamedTuple):
         """Whether an agent is running, but cannot gossip with this one."""
         return any(error in reason for error in _KEY_MISMATCHES for reason in (self.failure, *self.absent.values()))
 
+    @property
+    def has_other_generation(self) -> bool:
+        """Whether joining has led to a restored copy, to the cluster that has replaced this one, or to a former one."""
+        return any(text in self.failure for text in (PROMOTE, REPLACED))
+
 
 def diagnose_joining(facts: JoinFacts, is_alone: bool, has_leader: bool) -> Iterator[Finding]:
     """Return the findings; they are warnings as long as this agent is part of a working cluster."""
     result = Result.WARNING if has_leader and not is_alone else Result.FAULT
-    if facts.attached_to is not None:
+    if facts.has_other_generation and not facts.attached_to:
+        advice = "If this host's cluster is lost, run `lictor cluster join` here, with an invitation from the new one."
+        yield Finding(result, "joining", f"cannot join {facts.failure}", advice)
+    elif facts.attached_to is not None:
         yield _diagnose_attachment(facts)
     elif facts.name_conflict:
         text = f"the agent at {facts.name_conflict} has the same name"

@@ -4,6 +4,7 @@ import base64
 from collections.abc import Callable
 
 from agent.config.settings import Config, ConfigError
+from agent.config.shared_settings import read_shared_settings
 from agent.config.stanzas.tls import VERSIONS
 from agent.security.server_certificate import read_authority
 from agent.security.tls_contexts import configured_roots
@@ -89,7 +90,9 @@ def join_offer(config: Config, gossip_key: Callable[[], bytes]) -> JoinOffer | N
 
     authority = read_authority(config).certificate
     authorities = "".join(dict.fromkeys((authority, *configured_roots(config))))
-    return JoinOffer(authority, authorities, config.domain.rstrip("."), read_key, gossip_key)
+    return JoinOffer(
+        authority, authorities, config.domain.rstrip("."), read_key, gossip_key, read_shared_settings(config)
+    )
 
 
 def _format_seconds(seconds: float) -> str:

@@ -98,7 +98,7 @@ class Serf:
             entry.status, entry.since = Status.LEFT, pool.now
             pool.outbox.append(MemberEvent(EventKind.LEAVE, pool.member(pool.nodes[name]), is_forced=True))
         if prune and entry.status in (Status.LEFT, Status.FAILED):
-            self._remove_member(name, is_forced=True)
+            self.remove_member(name, is_forced=True)
         elif prune:  # It may be alive and refute this, and the intent must reach all members before removal.
             self._prune_at[name] = pool.now + BROADCAST_TIMEOUT + pool.timing.propagate_delay
         return True
@@ -130,7 +130,7 @@ class Serf:
             if pool.now - entry.since > (entry.reconnect_timeout or limits.get(entry.status, math.inf)):
                 expired.append(name)
         for name in expired:
-            self._remove_member(name, is_forced=name in self._prune_at)
+            self.remove_member(name, is_forced=name in self._prune_at)
         pool.prune_candidates()
         for name, (_, _, since) in list(self._early_intents.items()):
             if pool.now - since > KEEP_EARLY_INTENT:
@@ -142,10 +142,11 @@ class Serf:
         """Make room: remove the member that has been gone longest, if there is one."""
         name = next((name for name in self._pool.gone if name != self._pool.name), None)
         if name is not None:
-            self._remove_member(name)
+            self.remove_member(name)
         return name is not None
 
-    def _remove_member(self, name: str, is_forced: bool = False) -> None:
+    def remove_member(self, name: str, is_forced: bool = False) -> None:
+        """Forget a member here."""
         pool = self._pool
         node = pool.nodes.get(name)
         if node is not None:

@@ -43,6 +43,8 @@ class CertificateSpec(NamedTuple):
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
     days: int = 365
+    unit: str = ""
+    """The organizational unit in the subject."""
 
 
 def create_authority(
@@ -112,7 +114,7 @@ def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: 
     begin, end = _validity(now, spec.days)
     certificate = (
         x509.CertificateBuilder()
-        .subject_name(_name(role_name(spec)[:MAX_COMMON_NAME]))
+        .subject_name(_name(role_name(spec)[:MAX_COMMON_NAME], spec.unit))
         .issuer_name(root.subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
@@ -176,9 +178,10 @@ def _is_within(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
     return domain in ("", host) or host.endswith(f".{domain.removeprefix('.')}")
 
 
-def _name(common_name: str) -> x509.Name:
+def _name(common_name: str, unit: str = "") -> x509.Name:
+    units = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit)] if unit else []
     try:
-        return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+        return x509.Name([*units, x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     except ValueError as error:
         raise certificates.CertificateError(f"{common_name!r} is not a common name: {error}") from None
 

@@ -68,8 +68,24 @@ class ClusterAuthority(Wire, frozen=True):
     primary_datacenter: str = ""
 
 
+class SharedSettings(Wire, frozen=True):
+    """The settings of a server on which other hosts depend, as far as they hold on any host.
+
+    `segments` and `ports` have the ports by name. `bound_segments` are those with addresses of their own, and
+    `keys` the names of all other settings that are set, without their values.
+    """
+
+    segments: dict[str, int] | None = None
+    ports: dict[str, int] | None = None
+    bound_segments: list[str] | None = None
+    keys: list[str] | None = None
+
+
 class ClusterSecrets(Wire, frozen=True):
-    """What the first server of a datacenter needs besides the state. The CAs and their key are PEM."""
+    """What the first server of a datacenter needs besides the state. The CAs and their key are PEM.
+
+    `clients` has the gossip addresses of some clients of each segment, and `wan_servers` those of other datacenters.
+    """
 
     datacenter: str = ""
     primary_datacenter: str = ""
@@ -77,6 +93,49 @@ class ClusterSecrets(Wire, frozen=True):
     gossip_key: str = ""
     authorities: str = ""
     authority_key: str = ""
+    settings: SharedSettings | None = None
+    clients: dict[str, list[str]] | None = None
+    wan_servers: list[str] | None = None
+
+
+class FormerCluster(Wire, frozen=True):
+    """What a copy knows of its original. `servers` are RPC addresses; see `ClusterSecrets` for the others."""
+
+    gossip_key: str = ""
+    temporary_key_digest: str = ""
+    """Recognizes the gossip key with which the copy has started."""
+    servers: list[str] | None = None
+    clients: dict[str, list[str]] | None = None
+    wan_servers: list[str] | None = None
+    segments: list[str] | None = None
+
+
+class StoredGeneration(Wire, frozen=True):
+    """A `model.generations.Generation`. A copy also has the digests of the peerings' secrets that it must not use."""
+
+    number: int = 0
+    is_copy: bool = False
+    former: FormerCluster | None = None
+    held_secrets: list[str] | None = None
+
+
+class PromoteRequest(Wire, frozen=True):
+    """Arguments of `Cluster.Promote`.
+
+    `force`: although servers of the original respond. `renew`: replace even a copy that was promoted later.
+    """
+
+    force: bool = False
+    renew: bool = False
+    datacenter: Annotated[str, HIDDEN] = ""
+    token: Annotated[str, HIDDEN] = ""
+
+
+class PromoteResponse(Wire, frozen=True):
+    """`is_changed` is false if this was no copy; without `has_former_key`, no host that gossips can follow."""
+
+    is_changed: bool = False
+    has_former_key: bool = False
 
 
 class JoinRequest(Wire, frozen=True):
@@ -107,7 +166,8 @@ class JoinRequest(Wire, frozen=True):
 class JoinResponse(Wire, frozen=True):
     """What a host needs to join. `servers` are for `retry_join`; only servers get `authority_key`.
 
-    `primary_servers` are addresses in the WAN pool, for a server of a secondary datacenter.
+    `primary_servers` are addresses in the WAN pool, for a server of a secondary datacenter. `generations` are those of
+    the datacenters that the server knows, and `settings` are for a further server of its own.
     """
 
     servers: list[str] | None = None
@@ -118,10 +178,16 @@ class JoinResponse(Wire, frozen=True):
     primary_servers: list[str] | None = None
     segment: Annotated[str, OMIT, WIRE_OMIT] = ""
     no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
+    generations: Annotated[dict[str, str] | None, OMIT, WIRE_OMIT] = None
+    settings: Annotated[SharedSettings | None, OMIT, WIRE_OMIT] = None
 
 
 class HostStatusRequest(Wire, frozen=True):
-    """Arguments of `Cluster.HostStatus`: what a host has in its files, and the address that it has now."""
+    """Arguments of `Cluster.HostStatus`: what a host has in its files, and the address that it has now.
+
+    `key_proofs` are for its gossip keys, the primary one first, and `authority_proof` for the CA's key, which only
+    servers have; see `model.invitations.prove_secret`. The invitation is set for `cluster join`.
+    """
 
     datacenter: str = ""
     node: str = ""
@@ -130,14 +196,29 @@ class HostStatusRequest(Wire, frozen=True):
     agent_secret: str = ""
     segment: Annotated[str, OMIT, WIRE_OMIT] = ""
     no_gossip: Annotated[bool, OMIT, WIRE_OMIT] = False
+    knows_generations: Annotated[bool, WIRE_OMIT] = False
+    key_proofs: Annotated[list[str] | None, WIRE_OMIT] = None
+    authority_proof: Annotated[str, WIRE_OMIT] = ""
+    invitation_id: Annotated[str, WIRE_OMIT] = ""
+    invitation_secret: Annotated[str, WIRE_OMIT] = ""
 
 
 class HostStatus(Wire, frozen=True):
-    """What the cluster knows of a host. `original` is the address of another running agent with its name."""
+    """What the cluster knows of a host. `original` is the address of another running agent with its name.
+
+    A host with a stale key gets `gossip_key` if it is a server, or has a usable invitation; `invitation_problem` says
+    why one is not. `problem` is why the host cannot work here at all.
+    """
 
     is_admitted: bool = False
     original: str = ""
     servers: list[str] | None = None
+    generation: Annotated[str, WIRE_OMIT] = ""
+    is_in_raft: Annotated[bool, WIRE_OMIT] = False
+    has_stale_key: Annotated[bool, WIRE_OMIT] = False
+    gossip_key: Annotated[str, WIRE_OMIT] = ""
+    invitation_problem: Annotated[str, WIRE_OMIT] = ""
+    problem: Annotated[str, WIRE_OMIT] = ""
 
 
 class SidecarTokenRequest(Wire, frozen=True):

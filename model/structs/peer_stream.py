@@ -24,8 +24,9 @@ UPSERT = 1
 
 
 class Open(Wire, frozen=True):
-    """The first message of the peer that dialled."""
+    """The first message of the peer that dialled. `generation` is lictor's own field; 0 for none."""
 
+    generation: int = 0
     peer_id: str = ""
     remote: RemoteInfo | None = None
     stream_secret: str = ""
@@ -41,10 +42,11 @@ class Problem(Wire, frozen=True):
 class Request(Wire, frozen=True):
     """Subscribes to a kind of resource or, if it has a nonce, acknowledges a resource.
 
-    A subscription says whether its sender `has_namespaces`, which is lictor's own field.
+    A subscription says whether its sender `has_namespaces`, and its `generation`, which are lictor's own fields.
     """
 
     error: Problem | None = None
+    generation: int = 0
     has_namespaces: bool = False
     peer_id: str = ""
     resource_url: Annotated[str, Name("ResourceURL")] = ""
@@ -129,10 +131,18 @@ _MESSAGES: dict[type, Message[Any]] = {
     for message in (
         Message(
             PeerMessage,
-            open=(1, Message(Open, peer_id=1, stream_secret=2, remote=(3, peering_messages.REMOTE))),
+            open=(1, Message(Open, peer_id=1, stream_secret=2, remote=(3, peering_messages.REMOTE), generation=1000)),
             request=(
                 2,
-                Message(Request, peer_id=1, response_nonce=2, resource_url=3, error=(5, _PROBLEM), has_namespaces=1000),
+                Message(
+                    Request,
+                    peer_id=1,
+                    response_nonce=2,
+                    resource_url=3,
+                    error=(5, _PROBLEM),
+                    has_namespaces=1000,
+                    generation=1001,
+                ),
             ),
             response=(
                 3,

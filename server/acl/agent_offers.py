@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import AutoConfigSettings
+from model.structs.cluster import SharedSettings
 
 
 class AutoEncryptOffer(NamedTuple):
@@ -38,3 +39,4 @@ class JoinOffer(NamedTuple):
     domain: str
     read_key: Callable[[], str]
     gossip_key: Callable[[], bytes]
+    settings: SharedSettings = SharedSettings()

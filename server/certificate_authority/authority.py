@@ -23,6 +23,7 @@ from mesh.identity.certificates import CertificateError, IssuedCertificate
 from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
 from model.errors import RpcError
+from model.generations import PROMOTE
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.kinds import ServiceKind
@@ -84,6 +85,8 @@ class CertificateAuthority:
         """Advances when another provider comes into use."""
         self.sign_in_primary: SignIntermediate = _primary_unreachable
         """In a secondary datacenter, has the primary sign an intermediate; set by `server.leader.secondary_ca`."""
+        self.is_copy: Callable[[], bool] = lambda: False
+        """Whether this cluster is a restored copy, whose original may still use the provider's service."""
 
     @property
     def is_secondary(self) -> bool:
@@ -114,6 +117,8 @@ class CertificateAuthority:
 
     def _provider(self, config: CAConfiguration) -> Provider:
         """Return the provider of a configuration, cached until that changes. Raises RpcError."""
+        if config.provider != BUILTIN and self.is_copy():  # It would replace the original's issuer with its own.
+            raise RpcError(f"a restored copy does not use the CA in {config.provider} until `{PROMOTE}` is run")
         key = config.cluster_id, config.provider, config.config
         if self._current_provider is None or self._current_provider[0] != key:
             return self._use_provider(config, make_provider(config, self._state, self._apply))

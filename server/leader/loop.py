@@ -14,6 +14,7 @@ from model.errors import RpcError
 from model.metrics import METRICS
 from server.compat import own_entries
 from server.endpoints.mesh.policy_warnings import PolicyWarningLog
+from server.endpoints.operator.generations import record_generation
 from server.leader import access
 from server.leader.acl_replication import AclReplication
 from server.leader.attachments import AttachmentTimeouts, load_attachments
@@ -158,6 +159,7 @@ class LeaderLoop:
         started = time.perf_counter()
         await self._raft.barrier()
         _BARRIERS.add((time.perf_counter() - started) * 1000.0)
+        await record_generation(self._context)
         await load_attachments(self._context)
         # Before the first registration: these decide whether a service gets a virtual address.
         await Housekeeping(self._context).set_markers()

@@ -69,6 +69,7 @@ from server.leader.imports import (
     remove_empty_nodes,
 )
 from server.leader.offers import OfferedPath, OfferHistory
+from server.leader.peer_generations import find_own_number
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
@@ -240,7 +241,12 @@ class PeerStream:
         """Export and import until an error. Raises CallError, Terminated and the errors of lost leadership."""
         # The dialling side needs the other side's addresses.
         for url in (SERVICE, SERVICES, BUNDLE, *((ADDRESSES,) if self._peering.peer_id else ())):
-            request = Request(peer_id=self._peering.peer_id, resource_url=url, has_namespaces=self._has_namespaces)
+            request = Request(
+                peer_id=self._peering.peer_id,
+                resource_url=url,
+                has_namespaces=self._has_namespaces,
+                generation=find_own_number(self._context),
+            )
             self.send(PeerMessage(request=request))
         try:
             async with asyncio.TaskGroup() as tasks:

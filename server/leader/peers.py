@@ -31,14 +31,17 @@ from model.structs.peering import (
 from rpc.grpc import client
 from rpc.grpc.server import Call, Handler
 from rpc.grpc.status import CallError, Code
-from server.endpoints.peering.peers import dialling_context, mesh_gateway_addresses
+from server.endpoints.peering.peers import HELD_BY_COPY, dialling_context, mesh_gateway_addresses
 from server.leader.imports import remove_all_but, remove_empty_nodes
+from server.leader.peer_generations import find_own_number, follow_peer_generation
 from server.leader.peer_stream import PeerStream, Terminated, apply_changes, change_peering
 from server.peering_port import STREAM
 from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
+from server.state.generation import is_held
 from server.state.peerings import Peerings
+from server.state.store import Store
 
 log = logging.getLogger("lictor.peering")
 
@@ -102,7 +105,7 @@ class PeerStreams:
                 if (has_leftovers or row.state == DELETING) and row.id not in self._deleting:
                     self._deleting.add(row.id)
                     tasks.create_task(self._delete_imports(row))
-                elif row.id in active and _can_dial(store.peerings, row) and row.id not in self._dial_tasks:
+                elif row.id in active and _can_dial(store, row, watch) and row.id not in self._dial_tasks:
                     self._dial_tasks[row.id] = store.peerings.secrets.get(row.id), tasks.create_task(self._dial(row.id))
             await watch.wait(store.watches, 60.0)
 
@@ -183,9 +186,11 @@ class PeerStreams:
                 peer_id=row.peer_id,
                 stream_secret=secrets.active if secrets is not None else "",
                 remote=RemoteInfo(datacenter=context.datacenter),
+                generation=find_own_number(context),
             )
             call.send(encode(PeerMessage(open=opening)))
             first = await _receive_within(OPEN_TIMEOUT, call.receive())
+            await follow_peer_generation(context, row.id, opening.stream_secret, _read_generation(first))
             stream = PeerStream(context, row, call, address)
             stream.receive(first)
 
@@ -226,6 +231,8 @@ class PeerStreams:
         context = self._context
         peerings = context.fsm.store.peerings
         row, secrets = peerings.rows.get(opening.peer_id), peerings.secrets.get(opening.peer_id)
+        if context.generations.is_copy and (row is None or is_held(context.fsm.store, opening.stream_secret)):
+            raise CallError(Code.UNAVAILABLE, HELD_BY_COPY)  # The peer would end a peering that is not found.
         if row is None or row.state == DELETING:
             raise CallError(Code.NOT_FOUND, "there is no such peering")
         given_secret = opening.stream_secret.encode("utf-8", "replace")
@@ -243,6 +250,7 @@ class PeerStreams:
         row = msgspec.structs.replace(row, state=ACTIVE, remote=remote)
         if row != peerings.rows.get(row.id) or secrets != peerings.secrets.get(row.id):
             await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))
+        await follow_peer_generation(context, row.id, opening.stream_secret, opening.generation)
         before = self._accepted.get(row.id)
         if before is not None:
             before.call.finish(Code.ABORTED, "the peer has opened another stream")
@@ -274,13 +282,23 @@ class PeerStreams:
             self._context.ended_peer_streams[peering_id] = status
 
 
-def _can_dial(peerings: Peerings, row: Peering) -> bool:
-    """Return whether this side opens the stream, and has a secret for it.
+def _can_dial(store: Store, row: Peering, watch: Watch) -> bool:
+    """Return whether this side opens the stream, and has a secret for it that is not its original's.
 
     A pending peering has its earlier secret if a leader was lost while it was being established again.
     """
-    secrets = peerings.secrets.get(row.id)
+    secrets = store.peerings.secrets.get(row.id)
+    if secrets is not None and is_held(store, secrets.active, watch):
+        return False
     return bool(row.peer_id) and (row.state != PENDING or (secrets is not None and bool(secrets.active)))
+
+
+def _read_generation(first_message: bytes) -> int:
+    """Return the generation in the first subscription of the peer that was dialled; 0 for none."""
+    with contextlib.suppress(ProtobufError):  # The stream reports that.
+        if (request := decode(PeerMessage, first_message).request) is not None:
+            return request.generation
+    return 0
 
 
 def client_address(stream: "_InboundStream") -> str:

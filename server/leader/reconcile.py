@@ -294,8 +294,9 @@ class Reconciler:
             log.error("a server leads a cluster of its own, not adding Raft peer: name=%s", server.name)
             return
         is_invited = current is None and self._context.join_offer is not None
-        if is_invited and await query_removal(self._context, self._raft.id, [server.address]):
-            return  # This server stops in a moment, and must not overwrite the log of its successors.
+        if is_invited and await query_removal(self._context, self._raft.id, [server.address], trusts_all=True):
+            log.error("a server belongs to a cluster that was restored from this one: name=%s", server.name)
+            return
         # A new server starts as a non-voter; autopilot promotes it once it has been stable.
         is_voter = current is not None and current.voter and server.voter
         if current is not None and current.address == server.address and current.voter == is_voter:

@@ -141,6 +141,10 @@ class GossipPools:
         """Return the key that encrypts this datacenter's gossip; b"" without encryption."""
         return self.gossip.key
 
+    def gossip_keys(self) -> list[bytes]:
+        """Return all keys of this datacenter's gossip, the one that encrypts first."""
+        return self.gossip.installed_keys
+
     def join_addresses(self, segment: str = "", is_rpc: bool = False) -> list[str]:
         """Return `ip:port` of the live servers in a segment, for gossip or RPC. Raises RpcError for an unknown one."""
         if segment and segment not in self.segments.pools:

@@ -9,6 +9,7 @@ from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
 from model.compat.log_formats import CURRENT_FORMAT
+from model.generations import Generation, KnownGenerations
 from model.membership import ALL_SEGMENTS
 from model.store.row_keys import (
     CoordinateKey,
@@ -65,6 +66,7 @@ class ServerMember(NamedTuple):
     """Its version of lictor; "" for Consul."""
     segments: str = ""
     """A checksum of its network segments; "" if it has none."""
+    generation: Generation | None = None
 
 
 class Raft(Protocol):
@@ -166,6 +168,10 @@ class Context(Protocol):
         """The datacenter whose configuration entries and mesh authority apply everywhere; by default the local
         one.
         """
+
+    @property
+    def generations(self) -> KnownGenerations:
+        """The generations of this datacenter and of the others."""
 
     @property
     def node_name(self) -> str:
@@ -273,6 +279,15 @@ class Context(Protocol):
 
     def find_in_pools(self, name: str) -> list[Member]:
         """Return the gossip members with a name, from all segments."""
+
+    def gossip_keys(self) -> list[bytes]:
+        """Return all keys of this datacenter's gossip, the one that encrypts first."""
+
+    async def join(self, addresses: list[str]) -> int:
+        """Join the default pool at these addresses. Raises JoinError."""
+
+    async def join_wan(self, addresses: list[str]) -> int:
+        """Join the WAN pool at these addresses. Raises JoinError."""
 
     def join_addresses(self, segment: str = "", is_rpc: bool = False) -> list[str]:
         """Return `ip:port` of the live servers in a segment, for gossip or RPC. Raises RpcError for an unknown one."""

@@ -274,7 +274,8 @@ class Attachment:
             local.name, local.tags["id"], local.address, tags, self._process, self._attempt, self._is_duplicate
         )
         missed = now - max(self._first_attached, self._last_attached - FAILURE_TIMEOUT)
-        return Hello(claim, local.tags["dc"], self._token(), max(0.0, missed))
+        generation = self._pool.dialer.security.generations.own
+        return Hello(claim, local.tags["dc"], self._token(), max(0.0, missed), generation.number if generation else 0)
 
     async def _send_heartbeats(self, stream: Stream) -> None:
         """Raises TimeoutError. Any data counts as an echo, which may be queued behind a large reply."""

@@ -7,7 +7,6 @@ import logging
 
 import msgspec
 
-from gossip.attached_members import has_gossip
 from gossip.core import Member, Status
 from model.acl.identities import GLOBAL_MANAGEMENT_ID
 from model.commands import CommandType
@@ -31,8 +30,6 @@ from model.structs.base import Empty
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.cluster import (
     ClusterAuthority,
-    HostStatus,
-    HostStatusRequest,
     Invitation,
     JoinRequest,
     JoinResponse,
@@ -52,7 +49,6 @@ log = logging.getLogger("lictor.cluster")
 
 MAX_PORTS = 3
 DIAL_TIMEOUT = 3.0
-PROBE_TIMEOUT = 1.0
 
 
 @local("Cluster.Authority")
@@ -82,6 +78,8 @@ async def join(context: Context, args: JoinRequest) -> JoinResponse:
     if _needs_replication(context, args):
         _check_secondary(context, args)
         reply = msgspec.structs.replace(reply, primary_servers=_list_wan_addresses(context, context.primary_datacenter))
+    if invitation.role == SERVER and not args.new_datacenter:
+        reply = msgspec.structs.replace(reply, settings=offer.settings)
     if args.dry_run:
         await confirm_leadership(context)
         await _check_admission(context, args)
@@ -106,7 +104,12 @@ def _choose_pool(context: Context, args: JoinRequest, invitation: Invitation) ->
             raise RpcError("NoGossip: only for clients")
         require_current_servers(context, "agents without gossip", LogFormat.RELEASE_0_8)
     servers = context.join_addresses(invitation.segment, is_rpc=no_gossip)
-    return JoinResponse(servers=servers, segment="" if no_gossip else invitation.segment, no_gossip=no_gossip)
+    return JoinResponse(
+        servers=servers,
+        segment="" if no_gossip else invitation.segment,
+        no_gossip=no_gossip,
+        generations={name: generation.format() for name, generation in context.generations.by_datacenter.items()},
+    )
 
 
 def _needs_replication(context: Context, args: JoinRequest) -> bool:
@@ -147,7 +150,7 @@ async def _check_admission(context: Context, args: JoinRequest) -> bool:
     store, name = context.fsm.store, args.node
     if invitation.role != SERVER and store.acl.policy_by_name(HOST_POLICY)[0] is None:
         raise RpcError(f"the ACL policy {HOST_POLICY} was deleted: `lictor cluster invite` creates it again")
-    member, hint = await _find_member(context, name), ""
+    member, hint = await find_member(context, name), ""
     if member is None or (invitation.replace and is_removed(context, name, member.tags.get("id", ""))):
         agent, user = (store.acl.token(accessor(name))[0] for accessor in (agent_accessor, user_accessor))
         if agent is None and user is None and (args.new_datacenter or store.catalog.node(name) is None):
@@ -168,7 +171,8 @@ async def _check_admission(context: Context, args: JoinRequest) -> bool:
     )
 
 
-async def _find_member(context: Context, name: str) -> Member | None:
+async def find_member(context: Context, name: str) -> Member | None:
+    """Return the member with a name in lower case, unless it has left."""
     members = (member for member in await context.lan_members() if member.status is not Status.LEFT)
     return next((member for member in members if member.name.lower() == name), None)
 
@@ -182,14 +186,15 @@ async def _check_ports(context: Context, args: JoinRequest) -> None:
     if len(args.ports or ()) > MAX_PORTS or not all(0 < port < 65536 for port in args.ports or ()):
         raise RpcError(f"Ports: must be at most {MAX_PORTS}, from 1 to 65535")
     for port in args.ports or ():
-        if not await _can_connect(address, port, DIAL_TIMEOUT):
+        if not await can_connect(address, port, DIAL_TIMEOUT):
             raise HostUnreachable.with_text(
                 f"server {context.node_name} {HostUnreachable.TEXT} {format_address(address, port)}. Open "
                 f"port {port} in the firewall, or choose another address with -bind, or behind NAT with -advertise"
             )
 
 
-async def _can_connect(address: str, port: int, seconds: float) -> bool:
+async def can_connect(address: str, port: int, seconds: float) -> bool:
+    """Return whether this server can open a TCP connection in time."""
     try:
         async with asyncio.timeout(seconds):
             _, writer = await asyncio.open_connection(address, port)
@@ -248,25 +253,6 @@ def _user_token(args: JoinRequest, services: list[str], origin: str) -> ACLToken
         policies=[ACLLink(id=GLOBAL_MANAGEMENT_ID) if args.role == SERVER else ACLLink(name=HOST_POLICY)],
         service_identities=[ACLServiceIdentity(service_name=name) for name in services],
     )
-
-
-@write("Cluster.HostStatus")
-async def read_host_status(context: Context, args: HostStatusRequest) -> HostStatus:
-    """Return whether a host that is set up still belongs to the cluster, and whether it is a copy of another."""
-    require_offer(context)
-    await confirm_leadership(context)  # A host that is not admitted sets its data aside.
-    token = context.fsm.store.acl.token_by_secret(args.agent_secret)
-    if token is None or is_removed(context, args.node, args.node_id):
-        return HostStatus()
-    if token.accessor_id != agent_accessor(args.node):
-        raise RpcError("the agent has another token than the one that it was admitted with")
-    member, original = await _find_member(context, args.node), ""
-    if member is not None and not has_gossip(member):  # Behind NAT, a copy may have the same address.
-        original = member.address if context.attachments.is_held(member.name) else ""
-    elif member is not None and member.status is Status.ALIVE and member.address != args.address:
-        # A host that has just moved is still a member at its old address, where nothing responds.
-        original = member.address if await _can_connect(member.address, member.port, PROBE_TIMEOUT) else ""
-    return HostStatus(is_admitted=True, original=original, servers=context.join_addresses(args.segment, args.no_gossip))
 
 
 @write("Cluster.SidecarToken")

@@ -14,6 +14,7 @@ from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.invitations import NODE_NAME, NODE_NAME_RULE, agent_accessor
 from model.names import NodeName
+from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.cluster import RemovalRequest
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
@@ -106,13 +107,18 @@ async def check_removal(context: Context, args: RemovalRequest) -> bool:
     return is_removed(context, args.node, args.node_id)
 
 
-async def query_removal(context: Context, node_id: str, addresses: Iterable[str]) -> bool:
-    """Return whether the leader of one of the servers at `addresses` confirms that this one was removed."""
+async def query_removal(context: Context, node_id: str, addresses: Iterable[str], trusts_all: bool = False) -> bool:
+    """Return whether the leader of one of the servers at `addresses` confirms that this one was removed.
+
+    Unless this server `trusts_all`, the word of an outsider does not count.
+    """
     args = RemovalRequest(datacenter=context.datacenter, node=context.node_name, node_id=node_id)
 
     async def query(address: str) -> bool:
         with contextlib.suppress(OSError, RpcError):
             async with asyncio.timeout(CALL_TIMEOUT):
+                if not trusts_all and not await _is_of_own_cluster(context, address):
+                    return False
                 # The pool hides a restored cluster's leader from the server whose name it has.
                 leader = await context.forward("Status.Leader", DCSpecificRequest(datacenter=args.datacenter), address)
                 return bool(leader and await context.forward("Cluster.IsRemoved", args, leader))
@@ -121,14 +127,23 @@ async def query_removal(context: Context, node_id: str, addresses: Iterable[str]
     return any(await asyncio.gather(*map(query, addresses)))
 
 
+async def _is_of_own_cluster(context: Context, address: str) -> bool:
+    """Return whether a server is of this one's cluster. A copy that a release before 0.9 has made has no generation."""
+    if not context.raft.servers:  # This server has no data to lose.
+        return True
+    if any(member.address == address and member.generation is not None for member in context.server_members()):
+        return True
+    stats = await context.forward("Status.RaftStats", Empty(), address)
+    return any(server.disk and server.disk == stats.disk for server in context.raft.servers)
+
+
 async def wait_for_removal(context: Context, node_id: str) -> None:
-    """Return once this server turns out to be removed."""
+    """Return once this server turns out to be removed. One that has a leader is not."""
     while True:
         await asyncio.sleep(POLL_INTERVAL)
-        has_leader = context.raft.leader is not None and context.raft.last_contact < POLL_INTERVAL
-        # Servers that a restore has replaced may still have a leader of their own.
-        known = {server.id for server in context.raft.servers} if has_leader else {node_id}
-        others = (member for member in context.server_members() if member.status == "alive" and member.id not in known)
+        if context.raft.leader is not None and context.raft.last_contact < POLL_INTERVAL:
+            continue
+        others = (member for member in context.server_members() if member.status == "alive" and member.id != node_id)
         addresses = [member.address for member in others if member.log_format >= LogFormat.RELEASE_0_8]
         if await query_removal(context, node_id, addresses):
             return

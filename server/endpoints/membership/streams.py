@@ -17,6 +17,7 @@ from gossip.attached_members import to_row
 from gossip.core import Member, UserEvent
 from model.codec.wire import WireError
 from model.errors import NoLeader, RpcError
+from model.generations import PROMOTE
 from model.membership import TAG_TEXT, AttachmentClaim
 from model.names import NodeName
 from model.token_bucket import TokenBucket
@@ -87,6 +88,10 @@ class AgentStream:
         for message in messages:
             if message.hello is not None and self.hello is None:
                 self.hello, self.claim = message.hello, message.hello.claim
+                if self._owner.is_of_original(message.hello):  # At once: its calls follow on this connection.
+                    self.refuse(f"this server belongs to a restored copy: run `{PROMOTE}` there if it is to be used")
+                    self.disconnect()
+                    return
                 self._stream.session.spawn("admitting an agent", self._owner.admit(self, message.hello))
             elif message.response is not None:
                 self._owner.on_response(self, *message.response)
@@ -179,6 +184,11 @@ class AgentStreams:
             self._silence.cancel(agent)
             self.remove(agent)
             session.abort()  # It may no longer count against the limit of its address.
+
+    def is_of_original(self, hello: Hello) -> bool:
+        """Return whether this server belongs to a copy, to which no operator has moved the agent."""
+        own = self._context.generations.own
+        return own is not None and own.is_copy and hello.generation != own.number
 
     async def admit(self, agent: AgentStream, hello: Hello) -> None:
         """Check an agent, and pass its claim on to the leader."""

@@ -7,13 +7,18 @@ import msgspec
 
 from model.acl.hashes import token_hash
 from model.acl.identities import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID
+from model.generations import FIRST, STATE_KEY
+from model.go.json import decode_json
 from model.invitations import SECRETS_KEY, group_by_host, is_management
+from model.membership import SEGMENT_KEY
 from model.structs.acl import ACLLink, ACLPolicy, ACLToken
+from model.structs.cluster import ClusterSecrets, FormerCluster, StoredGeneration
 from model.structs.operator import SystemMetadataEntry
 from server.acl.resolver import FORMER_SECRET_KEY, MANAGEMENT_SECRET_KEY
 from server.endpoints.acl import invitations, removals
 from server.query.context import Context
 from server.snapshot_archive import ArchiveMeta
+from server.state.generation import digest_secret, read_generation, to_entry
 from server.state.store import Store
 
 
@@ -25,19 +30,26 @@ class Membership(NamedTuple):
     tokens: Iterable[ACLToken]
     host_policy: ACLPolicy | None
     metadata: list[SystemMetadataEntry]
+    generation: StoredGeneration
+    gossip_key: bytes
+    own_peering_secrets: frozenset[str]
+    """The digests of those that a copy has got by itself."""
 
 
 def capture_membership(context: Context) -> Membership | None:
     """Return the current hosts; None for a cluster without invitations."""
     if context.join_offer is None:
         return None
-    store = context.fsm.store
+    store, generation = context.fsm.store, read_generation(context.fsm.store)
     return Membership(
         _find_cluster_id(store),
         frozenset(server.id for server in context.raft.servers),
         store.acl.tokens.snapshot(),
         store.acl.policy_by_name(invitations.HOST_POLICY)[0],
         [row for prefix in (invitations.PREFIX, removals.PREFIX) for row in store.metadata.rows.with_prefix(prefix)],
+        generation,
+        context.join_offer.gossip_key(),
+        frozenset(_digest_peering_secrets(store)).difference(generation.held_secrets or ()),
     )
 
 
@@ -45,7 +57,9 @@ def keep_access(
     store: Store, meta: ArchiveMeta, caller: ACLToken | None, membership: Membership | None, management_secret: str
 ) -> bool:
     """Change the store of an archive, before it is restored; returns whether it may differ from the archive now."""
-    is_changed = store.metadata.rows.delete(SECRETS_KEY) is not None or membership is not None
+    is_changed = _keep_generation(store, meta, membership)
+    if store.metadata.rows.delete(SECRETS_KEY) is not None or membership is not None:
+        is_changed = True
     if _keep_management_secret(store, management_secret):
         is_changed = True
     if membership is not None:
@@ -57,6 +71,41 @@ def keep_access(
         is_changed = True
     store.journal.commit()
     return is_changed
+
+
+def _keep_generation(store: Store, meta: ArchiveMeta, membership: Membership | None) -> bool:
+    """Replace the archive's generation with the cluster's; returns whether the archive had one."""
+    archived = read_generation(store)
+    had_row = store.metadata.rows.delete(STATE_KEY) is not None
+    if membership is None or membership.generation.number == FIRST:
+        return had_row
+    row = membership.generation
+    if row.is_copy:
+        held = sorted(_digest_peering_secrets(store) - membership.own_peering_secrets)
+        former = row.former or _describe_original(store, meta, archived, membership.gossip_key)
+        row = msgspec.structs.replace(row, former=former, held_secrets=held)
+    store.metadata.rows.put(to_entry(row))
+    return had_row
+
+
+def _describe_original(store: Store, meta: ArchiveMeta, archived: StoredGeneration, own_key: bytes) -> FormerCluster:
+    """Return what a copy needs for its promotion. If the archive is of a copy, that is about the same original."""
+    value = store.metadata.value(SECRETS_KEY)
+    secrets = decode_json(ClusterSecrets, value.encode(), unknown="ignore") if value else ClusterSecrets()
+    segments = {(node.meta or {}).get(SEGMENT_KEY, "") for node in store.catalog.nodes}
+    former = archived.former or FormerCluster(
+        gossip_key=secrets.gossip_key,
+        clients=secrets.clients,
+        wan_servers=secrets.wan_servers,
+        segments=sorted(segments - {""}),
+    )
+    servers = sorted({*(former.servers or ()), *(server.address for server in meta.servers)})
+    return msgspec.structs.replace(former, servers=servers, temporary_key_digest=digest_secret(own_key.hex()))
+
+
+def _digest_peering_secrets(store: Store) -> set[str]:
+    rows = store.peerings.secrets
+    return {digest_secret(secret) for row in rows for secret in (row.establishment, row.pending, row.active) if secret}
 
 
 def _keep_management_secret(store: Store, secret: str) -> bool:

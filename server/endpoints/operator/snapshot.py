@@ -13,12 +13,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import IO, BinaryIO, cast
 
+from gossip.attached_members import has_gossip
+from gossip.consul import SERVER_ROLE
+from gossip.core import Status
 from model.codec.wire import pack
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
 from model.feature_gates import GATES_AS_IN_CONSUL
-from model.go.errors import go_text
+from model.go.errors import format_address, go_text
 from model.go.json import encode_json
 from model.invitations import SECRETS_KEY
 from model.structs.base import Query
@@ -44,6 +47,8 @@ log = logging.getLogger("lictor.snapshot")
 
 CHUNK_TIMEOUT = 60.0
 """Seconds for each chunk of a restore to be committed."""
+MAX_CONTACTS = 6
+"""Members of each gossip pool whose addresses a snapshot has. One that has survived leads to all others."""
 
 
 async def require_snapshot_right(context: Context, token: str) -> None:
@@ -77,6 +82,7 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
             await raft.read_barrier()  # The archive must have every acknowledged write.
         except RaftError as error:
             raise RpcError(str(error)) from None
+    secrets = await _describe_cluster(context, context.join_offer) if context.join_offer is not None else None
     # Index, servers and rows must be captured at the same moment: no await between these lines.
     index, term = raft.applied
     is_enabled = context.fsm.store.namespaces.enabled
@@ -91,8 +97,8 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     write = context.fsm.export() if is_enabled else context.fsm.export_archive()  # The stash is only for Consul.
     if is_enabled and request.only_default:
         write = await asyncio.to_thread(_export_default, context, write)
-    elif context.join_offer is not None:
-        write = partial(_write_with_secrets, context, context.join_offer, context.join_offer.gossip_key(), write)
+    elif secrets is not None:
+        write = partial(_write_with_secrets, secrets, write)
     saved = spool()
     try:
         await asyncio.to_thread(write_archive, cast(BinaryIO, saved), meta, write, context.now_nanoseconds() / 1e9)
@@ -105,23 +111,37 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     return response, saved
 
 
-def _write_with_secrets(
-    context: Context, offer: JoinOffer, gossip_key: bytes, write: Callable[[BinaryIO], None], target: BinaryIO
-) -> None:
-    """Write the records, and one more with what `lictor cluster init -restore` needs besides them."""
-    write(target)
+async def _describe_cluster(context: Context, offer: JoinOffer) -> ClusterSecrets | None:
+    """Return what `lictor cluster init -restore` needs besides the state; None if the CA's key cannot be read."""
     try:
-        secrets = ClusterSecrets(
-            datacenter=context.datacenter,
-            primary_datacenter=context.primary_datacenter,
-            domain=offer.domain,
-            gossip_key=base64.b64encode(gossip_key).decode(),
-            authorities=offer.authorities,
-            authority_key=offer.read_key(),
-        )
+        authority_key = await asyncio.to_thread(offer.read_key)
     except RpcError as error:
         log.warning("saving a snapshot without the agents' CA: error=%s", error)
-        return
+        return None
+    clients: dict[str, list[str]] = {}
+    for member in await context.lan_members():
+        if member.status is Status.ALIVE and member.tags.get("role") != SERVER_ROLE and has_gossip(member):
+            addresses = clients.setdefault(member.tags.get("segment", ""), [])
+            if len(addresses) < MAX_CONTACTS:
+                addresses.append(format_address(member.address, member.port))
+    remote = (item for item in context.wan_members() if item.tags.get("dc") != context.datacenter)
+    wan_servers = [format_address(item.address, item.port) for item in remote if item.status is Status.ALIVE]
+    return ClusterSecrets(
+        datacenter=context.datacenter,
+        primary_datacenter=context.primary_datacenter,
+        domain=offer.domain,
+        gossip_key=base64.b64encode(offer.gossip_key()).decode(),
+        authorities=offer.authorities,
+        authority_key=authority_key,
+        settings=offer.settings,
+        clients=clients,
+        wan_servers=wan_servers[:MAX_CONTACTS],
+    )
+
+
+def _write_with_secrets(secrets: ClusterSecrets, write: Callable[[BinaryIO], None], target: BinaryIO) -> None:
+    """Write the records, and one more with the secrets."""
+    write(target)
     row = SystemMetadataEntry(key=SECRETS_KEY, value=encode_json(secrets).decode())
     target.write(bytes((CommandType.SYSTEM_METADATA,)) + pack(row))
 

@@ -20,6 +20,7 @@ from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
 from model.errors import CaNotReady, PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.feature_gates import FULL_EXPORTS
+from model.generations import PROMOTE
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.go.time import GoTime
@@ -64,6 +65,7 @@ from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose, serialize_writes
 from server.state.feature_gates import gates_index, is_enabled
+from server.state.generation import is_held
 
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64
@@ -72,6 +74,7 @@ MAX_ATTEMPTS = 3
 MAX_GATEWAY_ATTEMPTS = 12
 """Attempts while an address leads to a follower, or our own gateways may not have their route to the peer yet."""
 PAUSE = 0.5
+HELD_BY_COPY = f"this cluster is a restored copy, and leaves its original's peerings alone until `{PROMOTE}` is run"
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _HOST = re.compile(r"\w([\w.-]{0,251}\w)?\.?", re.ASCII)
 
@@ -417,6 +420,8 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
     secrets, row = peerings.secrets.get(args.peer_id), peerings.rows.get(args.peer_id)
     expected = secrets.establishment if secrets is not None else ""
     is_valid = hmac.compare_digest(expected.encode(), args.establishment_secret.encode("utf-8", "replace"))
+    if context.generations.is_copy and (not is_valid or is_held(context.fsm.store, expected)):
+        raise RpcError(HELD_BY_COPY)  # The token may be valid at the original.
     if row is None or secrets is None or not expected or not is_valid:
         raise WrongPeeringSecret()
     pending = context.uuid()

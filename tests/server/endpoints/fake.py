@@ -10,6 +10,7 @@ from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire, pack_builtins, unpack
 from model.errors import RpcError
+from model.generations import KnownGenerations
 from model.methods import METHODS
 from model.structs.coordinate import Coordinate, CoordinateVector
 from model.structs.peering import StreamStatus
@@ -131,6 +132,7 @@ class FakeServer:
         self.raft = FakeRaft(self.fsm)
         self.datacenter = self.primary_datacenter = "dc1"
         self.node_name = "node1"
+        self.generations = KnownGenerations("dc1", True)
         self.limits = Limits(hold_timeout=0.2)
         self.connect_enabled = self.peering_enabled = True
         self.ended_peer_streams: dict[str, StreamStatus] = {}

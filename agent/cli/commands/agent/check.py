@@ -102,10 +102,11 @@ def _explain_refusal(api: ApiClient, refusal: ApiError) -> list[dict[str, str]]:
             advice = "The stored token was deleted. If this host was removed, `lictor cluster start` says what to do."
         raise ApiError(f"{refusal}\n{advice}", refusal.status)
     joining = JoinFacts(reason)
+    is_explained = joining.has_key_mismatch or joining.has_other_generation
     advice = "Without servers, the agent cannot look tokens up. Use its acl.tokens.agent_recovery, or read its log."
     return _to_documents(
         [
-            *(diagnose_joining(joining, is_alone=True, has_leader=False) if joining.has_key_mismatch else ()),
+            *(diagnose_joining(joining, is_alone=True, has_leader=False) if is_explained else ()),
             Finding(Result.FAULT, "leader", f"no leader can be reached: {reason}"),
             Finding(Result.FAULT, "access", f"the agent was not checked: {refusal}", advice),
         ]

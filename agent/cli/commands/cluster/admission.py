@@ -20,10 +20,11 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.host.data_dir import find_configured_id
 from model.errors import HostUnreachable, RpcError
+from model.generations import Generation, parse_generation
 from model.invitations import MAX_TEXT, NODE_NAME, NODE_NAME_RULE, SERVER, InvitationText, parse_invitation
 from model.membership import NEEDS_NEWER_SERVERS
 from model.parsers.config_json import decode_text
-from model.structs.cluster import JoinRequest, JoinResponse
+from model.structs.cluster import JoinRequest, JoinResponse, SharedSettings
 
 INVITATION_VARIABLE = "LICTOR_INVITATION"
 _PROPOSAL = (
@@ -35,8 +36,15 @@ _PROPOSAL = (
 class Admission:
     """An admission that is expected to succeed: nothing is changed, here or on the servers, until `complete`."""
 
-    def __init__(self, host: Host, flags: Flags, invitation: InvitationText, new_datacenter: str = "") -> None:
-        """Verify a server, and test the name and the ports. Raises CommandError."""
+    def __init__(
+        self,
+        host: Host,
+        flags: Flags,
+        invitation: InvitationText,
+        new_datacenter: str = "",
+        restored: SharedSettings | None = None,
+    ) -> None:
+        """Verify a server, and test the name and the ports. `restored` is from a snapshot. Raises CommandError."""
         node = choose_name(flags)
         self._server = server = find_server(invitation)
         self.settings = settings = Settings(
@@ -53,6 +61,7 @@ class Admission:
             advertise_addr=read_address(flags, "advertise"),
             primary_datacenter=server.authority.primary_datacenter,
             replication_secret=str(uuid.uuid4()),
+            shared=restored or SharedSettings(),
         )
         self.config = config = host.preview(settings)
         ports = [config.ports.serf_lan] * (settings.has_gossip and not new_datacenter)
@@ -83,8 +92,11 @@ class Admission:
                 raise CommandError(f"Cannot join: {_describe(error)}{advice}") from None
         if self.request.no_gossip and not reply.no_gossip:  # An older leader would send the gossip key.
             raise CommandError(f"Cannot join: {NEEDS_NEWER_SERVERS}")
-        if reply.segment or reply.no_gossip:
-            self.settings = settings._replace(segment=reply.segment, has_gossip=not reply.no_gossip)
+        if reply.segment or reply.no_gossip or reply.settings:
+            shared = reply.settings or SharedSettings()
+            # A server may have other ports than the rest, and its own have been tested.
+            shared = msgspec.structs.replace(shared, ports=None)
+            self.settings = settings._replace(segment=reply.segment, has_gossip=not reply.no_gossip, shared=shared)
             self.config = host.preview(self.settings)
         if new_datacenter and not (settings.is_secondary and reply.primary_servers):
             raise CommandError("Cannot join: the primary datacenter must be running, with lictor 0.8 or later")
@@ -106,6 +118,7 @@ class Admission:
                 gossip_key=reply.gossip_key,
                 servers=() if self.request.new_datacenter else servers,
                 primary_servers=tuple(reply.primary_servers or ()),
+                generations=_read_generations(reply),
             )
             return reply
         raise CommandError(f"Cannot join: {problem}\nNothing was written here. {self.advise_removal()}")
@@ -113,6 +126,11 @@ class Admission:
     def advise_removal(self) -> str:
         """Return how to free the name after a failure."""
         return f"If the next attempt finds the name taken, run `lictor cluster remove {self.request.node}` on a server."
+
+
+def _read_generations(reply: JoinResponse) -> dict[str, Generation]:
+    parsed = {name: parse_generation(text) for name, text in (reply.generations or {}).items()}
+    return {name: generation for name, generation in parsed.items() if generation is not None}
 
 
 def _describe(error: Exception) -> str:

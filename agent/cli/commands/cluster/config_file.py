@@ -4,15 +4,20 @@ import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from agent.config.settings import Ports
+from agent.config.shared_settings import SHARED_PORTS
+from model.generations import Generation
+from model.structs.cluster import SharedSettings
 
 CENTURY = "876000h"
+SHARED_FILES = ("segments.hcl", "ports.hcl")
+SHARED_HEADER = "# Written by `lictor cluster`, as the other servers have it. You can edit or replace this file.\n"
 
 
 class Settings(NamedTuple):
-    """What differs between the configuration files of hosts. The last two are for servers of a secondary datacenter."""
+    """What differs between the files of hosts. `primary_servers` and the secret are for a secondary's servers."""
 
     node: str
     address: str
@@ -29,6 +34,8 @@ class Settings(NamedTuple):
     primary_datacenter: str = ""
     primary_servers: tuple[str, ...] = ()
     replication_secret: str = ""
+    shared: SharedSettings = SharedSettings()
+    generations: Mapping[str, Generation] = {}
 
     @property
     def is_secondary(self) -> bool:
@@ -48,6 +55,19 @@ def compose_file(settings: Settings, data_dir: Path, ca_file: Path, ca_key_file:
         optional += f"primary_datacenter = {values['primary_datacenter']}\n"
         text += _SECONDARY_SERVER if settings.is_server else ""
     return text.format(**values, optional=optional)
+
+
+def compose_shared_files(shared: SharedSettings, own_values: Mapping[str, Any]) -> dict[str, str]:
+    """Return the `SHARED_FILES` by name, for what the other files of a new server, with `own_values`, do not set."""
+    files = {}
+    if shared.segments and not own_values.get("segments"):
+        lines = (f"  {{ name = {_quote(name)}, port = {port} }},\n" for name, port in shared.segments.items())
+        files["segments.hcl"] = f"{SHARED_HEADER}segments = [\n{''.join(lines)}]\n"
+    names = [name for name in SHARED_PORTS if name in (shared.ports or ()) and name not in own_values.get("ports", ())]
+    if shared.ports and names:
+        lines = (f"  {name} = {shared.ports[name]}\n" for name in names)
+        files["ports.hcl"] = f"{SHARED_HEADER}ports {{\n{''.join(lines)}}}\n"
+    return files
 
 
 def change_file(text: str, values: Mapping[str, object]) -> str:
@@ -74,7 +94,7 @@ _NO_GOSSIP = """\
 # This agent opens no port to other hosts, and keeps one connection to a server.
 gossip = false"""
 _COMMON = """\
-# Written by `lictor cluster`, which later changes only the addresses. It contains secrets.
+# Written by `lictor cluster`, which later changes only the addresses and the gossip key. It contains secrets.
 # You can edit it, or add settings in other files of this directory.
 
 node_name  = {node}

@@ -1,40 +1,20 @@
 """A host that is set up: `cluster start` and `stop`, and what `init` and `join` do when they are repeated."""
 
 import contextlib
-import time
-from pathlib import Path
-
-import msgspec
 
 from agent.cli.commands.cluster.addresses import follow_address, read_address
-from agent.cli.commands.cluster.handshake import query_status
 from agent.cli.commands.cluster.host import Host
 from agent.cli.commands.cluster.local_agent import LocalAgent, explain_interrupt
+from agent.cli.commands.cluster.standing import NotAdmitted, Standing, find_standing
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.clouds.auto_join import is_provider_query
+from agent.cluster.generation_file import load_generations
 from agent.cluster.known_servers import FILE as KNOWN_SERVERS
 from agent.cluster.known_servers import add_known_servers
 from agent.config.settings import Config
-from agent.security.auto_encrypt import find_rpc_address
 from http_client.api.protocol import ApiError
+from model.generations import Generation
 from model.invitations import CLIENT, SERVER, InvitationText
-from model.structs.cluster import ClusterAuthority, HostStatus, HostStatusRequest
-
-STALE_ATTACHMENT = 10.0
-"""Seconds within which the servers notice that an agent without gossip has lost power."""
-
-
-class NotAdmitted(CommandError):
-    """The host has the files of a member, but needs an invitation: it was removed, or is a copy of another."""
-
-    def __init__(self, reason: str, config: Config, flags: str = "") -> None:
-        server = " -server" * config.server
-        super().__init__(
-            f"{reason}. Run `lictor cluster invite{server}` on a server, and here: "
-            f"lictor cluster join{server} {flags}INVITATION"
-        )
-        self.reason = reason
 
 
 def start(flags: Flags) -> int:
@@ -82,25 +62,20 @@ def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: Invitat
             )
 
     refuse_differences({"data-dir": (flags["data-dir"] and str(Host(flags).data_dir), config.data_dir)})
-    status = _require_admission(agent, flags, invitation.addresses if invitation else ())
+    standing = _require_admission(agent, flags, invitation)
     refuse_differences(
         {"node": (flags["node"], config.node_name), "datacenter": (flags.values.get("datacenter"), config.datacenter)},
         config.server != is_server,
     )
     if flags.values.get("no-gossip") and config.gossip.is_enabled:
         raise CommandError(f"{state}, with gossip. Nothing was changed; see docs/networks.md to move a host")
-    if config.server and not config.retry_join and not host.has_data():
-        raise CommandError(
-            f"{state}, but its data in {host.data_dir} is gone. Remove {host.config_file}, and then join the "
-            "remaining servers, or run `lictor cluster init -restore=SNAPSHOT`"
-        )
     was_running = agent.supervisor.is_running()
-    is_changed = _start(agent, flags, status)
+    is_changed = _start(agent, flags, standing)
     if agent.foreground is None:  # Otherwise it must not depend on the other hosts.
         with explain_interrupt():
             agent.wait_until_registered(agent.connect(config.acl.tokens.agent))
     if is_changed:
-        print(f"{state}, and its agent was started with the new addresses.")
+        print(f"{state}, and its agent was started with these changes.")
     elif was_running:
         print(f"{state}, and its agent is running. Nothing was changed.")
     else:
@@ -108,54 +83,15 @@ def resume(agent: LocalAgent, flags: Flags, is_server: bool, invitation: Invitat
     return is_changed or not was_running
 
 
-def _require_admission(agent: LocalAgent, flags: Flags, more_servers: tuple[str, ...] = ()) -> HostStatus | None:
-    """Return what the servers know of this host; None if they do not respond. Raises NotAdmitted.
-
-    The result has `servers` only if none of the known ones has responded.
-    """
+def _require_admission(agent: LocalAgent, flags: Flags, invitation: InvitationText | None = None) -> Standing | None:
+    """Return what the servers know of this host; None if they do not respond. Raises NotAdmitted, CommandError."""
     config = agent.require_config()
-    if not config.acl.tokens.agent or not config.tls.internal_rpc.ca_file:
-        return None
-    # The original of a copied server may be the only one.
-    known = [*add_known_servers(config, agent.host.data_dir).retry_join, *[config.advertise_addr] * config.server]
-    authority = ClusterAuthority(
-        certificate=Path(config.tls.internal_rpc.ca_file).read_text(),
-        datacenter=config.datacenter,
-        domain=config.domain.rstrip("."),
-    )
     bind, advertise = _choose_addresses(config, flags)
-    args = HostStatusRequest(
-        datacenter=config.datacenter,
-        node=config.node_name,
-        node_id=agent.host.read_node_id(),
-        address=advertise or bind,
-        agent_secret=config.acl.tokens.agent,
-        segment=config.gossip.segment,
-        no_gossip=not config.gossip.is_enabled,
-    )
-    invited = query_status(more_servers, authority, args)
-    addresses = [find_rpc_address(config, item) for item in known if not is_provider_query(item)]
-    status, deadline = query_status(addresses, authority, args), time.monotonic() + STALE_ATTACHMENT
-    may_have_rebooted = args.no_gossip and not agent.supervisor.is_running()
-    while may_have_rebooted and status and status.original and time.monotonic() < deadline:
-        time.sleep(0.5)
-        status = query_status(addresses, authority, args) or status
-    if invited and status and status.servers and set(status.servers).isdisjoint(invited.servers or ()):
-        # This host would connect their pools, and the original's servers would stop.
-        raise CommandError(
-            f"The invitation is of a restored copy of this host's cluster, but that is still running at "
-            f"{', '.join(status.servers)}. Nothing was changed. If this is no rehearsal, stop those servers first"
-        )
-    if invited and args.no_gossip:  # The servers' own addresses may be out of reach.
-        invited = msgspec.structs.replace(invited, servers=list(more_servers))
-    # Addresses that work need no replacement, even if they are spelled differently.
-    status = msgspec.structs.replace(status, servers=None) if status else invited
-    if status is not None and not status.is_admitted:
-        raise NotAdmitted(f"{config.node_name} was removed from the cluster, or is newer than its snapshot", config)
-    if status is not None and status.original and not _is_own_agent(agent, status.original):
-        reason = f"This host is a copy of {config.node_name}, which is running at {status.original}"
+    standing = find_standing(agent, advertise or bind, invitation)
+    if standing is not None and (original := standing.status.original) and not _is_own_agent(agent, original):
+        reason = f"This host is a copy of {config.node_name}, which is running at {original}"
         raise NotAdmitted(reason, config, "-node=NEW_NAME ")
-    return status
+    return standing
 
 
 def _is_own_agent(agent: LocalAgent, address: str) -> bool:
@@ -181,8 +117,8 @@ def _choose_addresses(config: Config, flags: Flags) -> tuple[str, str]:
     return bind, read_address(flags, "advertise") or advertise
 
 
-def _start(agent: LocalAgent, flags: Flags, status: HostStatus | None) -> bool:
-    """Start the agent, with the current addresses of this host and the servers; returns whether they are new."""
+def _start(agent: LocalAgent, flags: Flags, standing: Standing | None) -> bool:
+    """Start the agent, with the current addresses, gossip key and generation; returns whether one is new."""
     config = agent.require_config()
     bind, advertise = _choose_addresses(config, flags)
     if not bind or follow_address(bind) != bind:
@@ -196,14 +132,37 @@ def _start(agent: LocalAgent, flags: Flags, status: HostStatus | None) -> bool:
     if advertise and advertise != config.advertise_addr:
         changes["advertise_addr"] = advertise
     known = add_known_servers(config, agent.host.data_dir).retry_join
-    if status is not None and status.servers and not config.server and set(status.servers).isdisjoint(known):
-        changes["retry_join"] = status.servers
-    if changes:
+    if standing is not None and standing.servers and set(standing.servers).isdisjoint(known):
+        changes["retry_join"] = standing.servers
+    if config.server and not known and "retry_join" not in changes and not agent.host.has_raft_state():
+        raise CommandError(
+            f"The data of {config.node_name} in {agent.host.data_dir} is gone, and it knows no other server. If some "
+            "are running: lictor cluster join -server INVITATION. Otherwise: lictor cluster init -restore=SNAPSHOT"
+        )
+    key = standing.status.gossip_key if standing is not None else ""
+    generation = standing.generation if standing is not None else None
+    if changes or key or generation:
         agent.stop()
-        agent.config = agent.host.change_config(changes)
-        if "retry_join" in changes:  # The agent would try these first, one after the other.
-            (agent.host.data_dir / KNOWN_SERVERS).unlink(missing_ok=True)
-        for key, value in changes.items():
-            print(f"Changed {key} in {agent.host.config_file} to {value}.")
+        _apply_changes(agent, changes, key, generation)
     agent.start()
-    return bool(changes)
+    return bool(changes or key or generation)
+
+
+def _apply_changes(agent: LocalAgent, changes: dict[str, object], key: str, generation: Generation | None) -> None:
+    """Change the files of a stopped agent. Whichever step is interrupted, the next command repeats it."""
+    host, config = agent.host, agent.require_config()
+    if changes or key:
+        agent.config = host.change_config(changes | ({"encrypt": key} if key else {}))
+    if "retry_join" in changes:  # The agent would try these first, one after the other.
+        (host.data_dir / KNOWN_SERVERS).unlink(missing_ok=True)
+    for name, value in changes.items():
+        print(f"Changed {name} in {host.config_file} to {value}.")
+    if key:
+        for path in (config.gossip.wan.keyring_file, config.gossip.lan.keyring_file):
+            if path is not None:
+                path.unlink(missing_ok=True)
+        print(f"Changed the gossip key in {host.config_file} to the cluster's.")
+    if generation is not None:
+        known = load_generations(config, host.data_dir).by_datacenter
+        host.store_generations(known | {config.datacenter.lower(): generation}, agent.supervisor.find_account())
+        print(f"This host belongs to {generation.describe()}.")

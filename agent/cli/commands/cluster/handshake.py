@@ -59,8 +59,8 @@ async def _call(address: str, authority: ClusterAuthority, method: str, args: Wi
     return await call_insecure(dialer, address, context, method, args, seconds)
 
 
-def query_status(addresses: Iterable[str], authority: ClusterAuthority, args: HostStatusRequest) -> HostStatus | None:
-    """Return the first reply of the servers at `addresses`; None without a leader, or with one before 0.8."""
+def query_statuses(addresses: Iterable[str], authority: ClusterAuthority, args: HostStatusRequest) -> list[HostStatus]:
+    """Return the replies of the servers at `addresses`. Those without a leader, or with one before 0.8, have none."""
 
     async def query(address: str) -> HostStatus | None:
         with contextlib.suppress(RpcError, OSError):
@@ -70,7 +70,7 @@ def query_status(addresses: Iterable[str], authority: ClusterAuthority, args: Ho
     async def query_all() -> list[HostStatus | None]:
         return await asyncio.gather(*map(query, dict.fromkeys(addresses)))
 
-    return next(filter(None, asyncio.run(query_all())), None)
+    return [reply for reply in asyncio.run(query_all()) if reply is not None]
 
 
 def find_server(invitation: InvitationText) -> VerifiedServer:

@@ -10,15 +10,29 @@ import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from agent.cli.commands.cluster.config_file import Settings, change_file, compose_file
+from agent.cli.commands.cluster.config_file import (
+    SHARED_FILES,
+    SHARED_HEADER,
+    Settings,
+    change_file,
+    compose_file,
+    compose_shared_files,
+)
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output_files import write_files
 from agent.cli.stored_token import ADDRESS_FILE, TOKEN_FILE, StoredToken, find_user_directory
+from agent.cluster.generation_file import FILE as GENERATIONS
+from agent.cluster.generation_file import encode_generations
 from agent.config.load import read_files
 from agent.config.settings import Config, ConfigError
+from agent.config.sources import merge_sources, read_sources
+from gossip.serf.key_queries import decode_key
 from model.durable_files import make_directory
+from model.generations import Generation
 from model.go.errors import format_address, go_text
+from server.raft.errors import CorruptLog
+from server.raft.storage.directory import raft_directory
 
 SYSTEM_CONFIG_DIR, SYSTEM_DATA_DIR = Path("/etc/lictor.d"), Path("/var/lib/lictor")
 _PREVIOUS = "previous"
@@ -55,6 +69,19 @@ class Host:
     def has_data(self) -> bool:
         return self.data_dir.is_dir() and bool(set(os.listdir(self.data_dir)) - _IGNORED_DATA)
 
+    def has_raft_state(self) -> bool:
+        """Return whether this host has been a server of a cluster, and still has that data."""
+        if not (raft_directory(self.data_dir) / "log").is_dir():
+            return False
+        if any((raft_directory(self.data_dir) / "snapshots").glob("*")):
+            return True
+        from server.raft.storage.recovery import inspect_directory  # Clients do not need Raft's modules.
+
+        try:
+            return inspect_directory(self.data_dir).last_index > 0
+        except (CorruptLog, OSError):
+            return True
+
     def read_config(self) -> Config:
         """Return the configuration of a host that is set up, and use its data directory. Raises CommandError."""
         config = _read_config([("dir", str(self.config_dir))])
@@ -72,7 +99,10 @@ class Host:
         os.chown(self.config_file, owner.st_uid, owner.st_gid)
         config = self.read_config()
         for key, value in values.items():
-            if isinstance(value, str) and value and getattr(config, key) != value:
+            if key == "encrypt":
+                if config.gossip.lan.key != decode_key(str(value)):
+                    raise CommandError(f"Another file in {self.config_dir} sets encrypt: remove it there")
+            elif isinstance(value, str) and value and getattr(config, key) != value:
                 raise CommandError(f"Another file in {self.config_dir} sets {key}: change it to {value} there")
         return config
 
@@ -81,8 +111,10 @@ class Host:
         with tempfile.TemporaryDirectory() as directory:
             draft = Path(directory, self.config_file.name)
             draft.write_text(self.compose(settings))
-            others = [path for suffix in ("hcl", "json") for path in self.config_dir.glob(f"*.{suffix}")]
-            others = [path for path in others if path != self.config_file]
+            others = self._list_other_files()
+            for path, text in self._compose_shared_files(settings).items():
+                others.append(Path(directory, path.name))
+                others[-1].write_text(text)
             alone = _list_essentials(_read_config([("file", str(draft))]))
             config = _read_config([("file", str(path)) for path in sorted((*others, draft), key=lambda p: p.name)])
         if changed := [key for key, value in _list_essentials(config).items() if value != alone[key]]:
@@ -92,6 +124,19 @@ class Host:
             )
         find_http_address(config)
         return config
+
+    def _list_other_files(self) -> list[Path]:
+        paths = (path for suffix in ("hcl", "json") for path in self.config_dir.glob(f"*.{suffix}"))
+        return [path for path in paths if path != self.config_file]
+
+    def _compose_shared_files(self, settings: Settings) -> dict[Path, str]:
+        """Return the files with the other servers' segments and ports, unless this host has its own."""
+        try:
+            sources = read_sources([("file", str(path)) for path in self._list_other_files()], "").parsed
+        except ConfigError as error:
+            raise CommandError(f"The agent's configuration is invalid: {error}") from None
+        texts = compose_shared_files(settings.shared, merge_sources(sources).values)
+        return {self.config_dir / name: text for name, text in texts.items() if not (self.config_dir / name).exists()}
 
     def check_unused(self) -> None:
         """Raise CommandError unless the data directory is new, and all directories can be written."""
@@ -115,17 +160,34 @@ class Host:
             files[self.ca_key_file] = key
         if is_first:
             files[self.init_file] = "# Removed by `lictor cluster init` when it has finished.\nbootstrap = true\n"
+        files |= self._compose_shared_files(settings)
         files[self.config_file] = self.compose(settings)  # Last: it marks the host as set up.
         owner = pwd.getpwnam(account) if account else None
         shutil.rmtree(self.backup_dir, ignore_errors=True)  # Its token is of an earlier cluster.
         make_directory(self.data_dir, 0o750 if owner else 0o700)
         make_directory(self.ca_file.parent)
         write_files({path: text.encode() for path, text in files.items()}, 0o600)
+        if settings.generations:
+            self.store_generations(settings.generations, account)
         if owner is not None:
             os.chown(self.data_dir, owner.pw_uid, owner.pw_gid)
             for path in (self.config_dir, self.ca_file.parent, *files):
                 os.chown(path, -1, owner.pw_gid)
                 path.chmod(0o750 if path.is_dir() else 0o640)
+
+    def store_generations(self, generations: Mapping[str, Generation], account: str) -> None:
+        """Write the generations for the agent, which runs as `account`. Raises OSError."""
+        owner = pwd.getpwnam(account) if account else None
+        if not self.data_dir.is_dir():
+            make_directory(self.data_dir, 0o750 if owner else 0o700)
+            if owner is not None:
+                os.chown(self.data_dir, owner.pw_uid, owner.pw_gid)
+        write_files({self.data_dir / GENERATIONS: encode_generations(generations)}, 0o644)
+
+    def _list_shared_files(self) -> list[Path]:
+        """Return the files with the other servers' settings, unless the operator has replaced them."""
+        paths = (self.config_dir / name for name in SHARED_FILES)
+        return [path for path in paths if path.exists() and path.read_bytes().startswith(SHARED_HEADER.encode())]
 
     def erase(self) -> None:
         """Remove what an unfinished `init` has written; the data directory was empty before."""
@@ -136,7 +198,7 @@ class Host:
                 shutil.rmtree(path)
             else:
                 path.unlink()
-        for path in (self.config_file, self.ca_key_file, self.ca_file, self.init_file):
+        for path in (self.config_file, *self._list_shared_files(), self.ca_key_file, self.ca_file, self.init_file):
             path.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
             self.ca_file.parent.rmdir()
@@ -146,7 +208,9 @@ class Host:
         make_directory(self.data_dir / _PREVIOUS, 0o700)
         directory = Path(tempfile.mkdtemp(prefix=time.strftime("%Y-%m-%d-"), dir=self.data_dir / _PREVIOUS))
         data = [path for path in self.data_dir.iterdir() if path.name not in _IGNORED_DATA]
-        for path in filter(Path.exists, (*data, self.backup_dir, self.config_file, self.ca_file.parent)):
+        for path in filter(
+            Path.exists, (*data, self.backup_dir, *self._list_shared_files(), self.config_file, self.ca_file.parent)
+        ):
             shutil.move(path, directory)
         return directory
 

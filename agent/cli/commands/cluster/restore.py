@@ -11,8 +11,12 @@ from agent.cli.flags import Flags
 from agent.cli.snapshots.files import open_snapshot, upload
 from agent.cli.snapshots.origin import read_origin
 from agent.cli.terminal import printable
+from agent.config.settings import Config
+from agent.config.shared_settings import find_missing
 from agent.diagnostics.findings import shorten
+from model.generations import PROMOTE
 from model.invitations import InvitationText
+from model.structs.cluster import SharedSettings
 from server.snapshot_archive import ArchiveError
 
 RESTORE_TIMEOUT = 3600.0
@@ -26,6 +30,8 @@ class Backup:
         self._file = file
         self._origin = read_origin(file)
         self.secrets = self._origin.secrets
+        self.generation = self._origin.generation
+        self.settings = (self.secrets and self.secrets.settings) or SharedSettings()
 
     def choose_datacenter(self, flags: Flags, invitation: InvitationText | None) -> str:
         """Return the snapshot's datacenter; "" if it names none. Raises CommandError if the command contradicts it."""
@@ -46,23 +52,33 @@ class Backup:
         """Replace the state of the new cluster. Raises ApiError."""
         upload(agent.connect(secret, RESTORE_TIMEOUT), self._file)
 
-    def describe(self, node: str) -> str:
-        """Return what the operator must do about the other hosts."""
+    def describe(self, config: Config, is_copy: bool) -> str:
+        """Return what is restored and what is not, and what the operator must do about the other hosts."""
         lines = ["All data and tokens of the snapshot are restored. Its invitations have ended."]
+        if missing := find_missing(self.settings, config, self._origin.segments):
+            lines.append(
+                f"Warning: the snapshot's server also had {printable(', '.join(missing))}.\n"
+                "Add what you need to a file beside cluster.hcl, and run `lictor cluster stop` and `start`."
+            )
         hosts, own = self._origin.hosts, self._origin.datacenter
-        if others := sorted(name for name, datacenter in hosts.items() if datacenter == own and name != node):
+        if others := sorted(
+            name for name, datacenter in hosts.items() if datacenter == own and name != config.node_name
+        ):
             lines.append(
                 f"Its other hosts were {printable(shorten(others, 10))}.\n"
                 "Run the commands below on them, or on new hosts with these names, which get their services. Begin\n"
                 "with those whose services are called. `lictor cluster remove NAME` forgets a host that is gone."
             )
-        if datacenters := sorted(set(hosts.values()) - {own}):
-            lines.append(
-                f"If `lictor members -wan` lacks {printable(shorten(datacenters))}, run `lictor join -wan ADDRESS` "
-                "with a server there, unless this is a rehearsal."
-            )
         if self.secrets is None:
             lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")
+        if is_copy:
+            waiting = [f"the datacenter {name}" for name in sorted(set(hosts.values()) - {own})]
+            waiting += [f"the peer {name}" for name in sorted(self._origin.peers)]
+            parts = printable(", ".join(("the hosts", *waiting[:10])))
+            lines.append(
+                f"\nThis is a copy: it keeps away from {parts} and the backups of the original.\n"
+                f"If the original is lost, and this is no rehearsal, run: {PROMOTE}"
+            )
         return "\n".join(lines)
 
 

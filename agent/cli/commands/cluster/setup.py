@@ -17,21 +17,25 @@ from agent.cli.commands.cluster.admission import (
     read_invitation,
 )
 from agent.cli.commands.cluster.config_file import Settings
-from agent.cli.commands.cluster.existing_host import NotAdmitted, resume
+from agent.cli.commands.cluster.existing_host import resume
 from agent.cli.commands.cluster.host import Host, find_http_address, hold_ports
 from agent.cli.commands.cluster.invitations import check_services, format_join_command, request_invitation
 from agent.cli.commands.cluster.local_agent import LocalAgent, defer_interrupts, explain_interrupt
 from agent.cli.commands.cluster.restore import Backup, open_backup
+from agent.cli.commands.cluster.standing import NotAdmitted, find_standing
 from agent.cli.commands.cluster.supervisors import choose_supervisors
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import print_json
 from agent.cli.stored_token import StoredToken
+from agent.cli.terminal import printable
 from agent.config.interfaces import list_host_addresses
 from agent.config.settings import Config
+from agent.config.shared_settings import find_missing
 from agent.security.server_certificate import CLOCK_SKEW
 from http_client.api.blocking import ApiClient
 from mesh.identity.agent_ca import create_authority
+from model.generations import FIRST, create_generation
 from model.go.errors import go_text
 from model.go.json import to_json
 from model.invitations import CLIENT, SERVER, InvitationText, agent_token, fingerprint
@@ -81,16 +85,14 @@ def _run(set_up: Callable[[LocalAgent, Flags], Result], flags: Flags) -> int:
 
 def _init(agent: LocalAgent, flags: Flags) -> Result:
     host, invitation = agent.host, read_invitation(flags, may_use_variable=False)
-    if host.is_set_up():
-        if flags["restore"]:
-            raise CommandError(
-                f"This host is already set up in {host.config_dir}, and nothing was restored. To replace the data of "
-                f"its cluster, run: lictor snapshot restore {flags['restore']}"
-            )
+    if host.is_set_up() and not flags["restore"]:
         is_changed = resume(agent, flags, is_server=True)
         print("Invite more hosts with `lictor cluster invite`.")
         return {"Changed": is_changed}
-    host.check_unused()
+    if host.is_set_up():
+        _require_lost_cluster(agent, flags["restore"])
+    else:
+        host.check_unused()
     with open_backup(flags) as backup:
         invitations = _create_first_server(agent, flags, invitation, backup)
     config = agent.require_config()
@@ -111,6 +113,24 @@ def _init(agent: LocalAgent, flags: Flags) -> Result:
     return {"Changed": True, "Invitations": {item["Role"].capitalize(): item["Text"] for item in invitations}}
 
 
+def _require_lost_cluster(agent: LocalAgent, snapshot: str) -> None:
+    """Raise CommandError unless a host that is set up has nothing to lose by a restore."""
+    host, config = agent.host, agent.require_config()
+    state = f"This host is already set up in {host.config_dir}, and nothing was restored"
+    try:
+        is_running = find_standing(agent, config.advertise_addr) is not None
+    except NotAdmitted:
+        is_running = False
+    if is_running:
+        raise CommandError(f"{state}. To replace the data of its cluster, run: lictor snapshot restore {snapshot}")
+    if host.has_raft_state():
+        raise CommandError(
+            f"{state}. Its data may be newer than the snapshot: try `lictor cluster start`, and without a quorum "
+            f"`lictor operator raft recover`. To give that data up, run `lictor cluster stop`, move {host.data_dir} "
+            "away, and run this again"
+        )
+
+
 def _create_first_server(
     agent: LocalAgent, flags: Flags, invitation: InvitationText | None, backup: Backup | None
 ) -> list[dict[str, Any]]:
@@ -119,7 +139,13 @@ def _create_first_server(
     datacenter = backup.choose_datacenter(flags, invitation) if backup else flags["datacenter"]
     if invitation is None:
         settings, secrets = _prepare_primary(flags, datacenter or "dc1", backup.secrets if backup else None)
+        if backup:  # With a gossip key of its own, no member of the original can mistake it for one of theirs.
+            generations = {settings.datacenter: create_generation(backup.generation, is_copy=True)}
+            settings = settings._replace(
+                gossip_key=create_gossip_key(), generations=generations, shared=backup.settings
+            )
         config, secret = host.preview(settings), str(uuid.uuid4())
+        agent.stop()
         with hold_ports(config):
             authorities, key = secrets.authorities, secrets.authority_key
     elif invitation.role != SERVER or not datacenter:
@@ -128,10 +154,18 @@ def _create_first_server(
             "this host to an existing datacenter, use `lictor cluster join`"
         )
     else:
-        admission = Admission(host, flags, invitation, datacenter)
+        agent.stop()
+        admission = Admission(host, flags, invitation, datacenter, backup.settings if backup else None)
         reply = admission.complete()
         settings, config, secret = admission.settings, admission.config, admission.request.user_secret
         authorities, key = reply.authorities, reply.authority_key
+        if (former := settings.generations.get(datacenter.lower())) is not None or backup:
+            # The primary datacenter has confirmed that the former servers are gone.
+            previous = max(former.number if former else FIRST, backup.generation if backup else FIRST)
+            generations = {**settings.generations, datacenter.lower(): create_generation(previous, is_copy=False)}
+            settings = settings._replace(generations=generations)
+    if host.is_set_up():
+        print(f"The earlier configuration and registrations of this host are in {host.set_aside()}.")
     agent.config = config
     api = agent.connect(secret)
     try:
@@ -168,7 +202,7 @@ def _create_first_server(
     print(f"Its configuration is in {host.config_dir}, and your management token in {token_file}.")
     print(agent.supervisor.describe())
     if backup:
-        print(backup.describe(config.node_name))
+        print(backup.describe(config, is_copy=admission is None))
     return invitations
 
 
@@ -265,6 +299,8 @@ def _admit(agent: LocalAgent, admission: Admission) -> None:
     print(f"{config.node_name} has joined the cluster as a {role}, at {config.advertise_addr}.")
     print(f"Its configuration is in {host.config_dir}, and your {'management ' * config.server}token in {token_file}.")
     print(agent.supervisor.describe())
+    if missing := find_missing(admission.settings.shared, config):
+        print(f"Warning: the leader also has {printable(', '.join(missing))}. Add what you need beside cluster.hcl.")
     if not config.server:
         allowed = f"may run the services {', '.join(reply.services)}" if reply.services else "may not run services yet"
         print(f"This host {allowed}. To allow one, run on a server: lictor cluster allow {config.node_name} SERVICE")

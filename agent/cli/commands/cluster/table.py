@@ -87,7 +87,7 @@ several, another takes over when one fails. Each call replaces all settings of t
             *_HOST,
             Flag("datacenter", "Name of the datacenter. Default: dc1, or that of the snapshot."),
             IDENTITY_FILE,
-            Flag("restore", "Snapshot of a lost cluster, which this one continues.", names="file"),
+            Flag("restore", "Snapshot of which this cluster is a copy, until `cluster promote`.", names="file"),
             _SERVICE,
         ),
         """
@@ -175,6 +175,24 @@ Prints the management token of an operator, and creates it on first use. Run it 
         (CLIENT,),
         "Error changing the operator's token",
     ),
+    "cluster promote": Command(
+        ".promote",
+        "promote",
+        "Lets a restored copy take the place of its original",
+        (
+            Flag("force", "Promote even if servers of the original respond.", "bool", False),
+            Flag(
+                "renew", "On an original: take its place back from a copy that was promoted by mistake.", "bool", False
+            ),
+        ),
+        """
+Declares that the cluster from whose snapshot `cluster init -restore` has made this one is lost. Its hosts, other
+datacenters and peers then change over, and its servers are kept out. Run it on a server, and never in a rehearsal.
+""",
+        "",
+        (CLIENT,),
+        "Error promoting the cluster",
+    ),
     "cluster remove": Command(
         ".nodes",
         "remove",
@@ -203,7 +221,7 @@ Prints the management token of an operator, and creates it on first use. Run it 
         _START,
         """
 Starts the agent that `init` or `join` has set up, unless it is running. Run it after a reboot, and after the host's
-address has changed: it takes the new one, or asks for -bind.
+address has changed: it takes the new one, or asks for -bind. A server also fetches the current gossip key.
 """,
     ),
     "cluster stop": Command(

@@ -1,4 +1,4 @@
-"""/v1/cluster/…: invitations, removals, and the tokens of sidecars on invited hosts. Consul has none of these."""
+"""/v1/cluster/…: invitations, removals, promotion, backups, and the tokens of sidecars. Consul has none of these."""
 
 from typing import Any
 
@@ -12,6 +12,8 @@ from model.structs.cluster import (
     CreatedInvitation,
     Invitation,
     InvitationRequest,
+    PromoteRequest,
+    PromoteResponse,
     RemovalRequest,
     RevokeInvitationRequest,
     SidecarTokenRequest,
@@ -52,6 +54,14 @@ async def record_removal(request: ApiRequest) -> Any:
     """Keep a server from returning to Raft once it is out. `OlderServers` would ignore that as leaders."""
     args = RemovalRequest(datacenter=request.datacenter, node=request.require_rest("node name"))
     return {"OlderServers": await request.call("Cluster.RecordRemoval", args) or []}
+
+
+@acl_route("PUT", "/v1/cluster/promotion", Operation(body=PromoteRequest, answer=PromoteResponse))
+async def promote(request: ApiRequest) -> Any:
+    """Let a restored copy take the place of its original."""
+    await request.require("acl", "write")
+    body = await request.body(PromoteRequest, limit=SMALL_BODY, unknown="error")
+    return await request.call("Cluster.Promote", msgspec.structs.replace(body, datacenter=request.datacenter, token=""))
 
 
 @acl_route("PUT", "/v1/cluster/sidecar-token/", Operation("{service}", answer={"SecretID": str}), prefix=True)

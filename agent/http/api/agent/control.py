@@ -21,6 +21,7 @@ from model.errors import UnknownMethod
 from model.go.booleans import FALSE
 from model.go.json import encode_json
 from model.membership import ALL_SEGMENTS, LeaveRequest, MemberList, MembersRequest
+from model.structs.cluster import PromoteRequest
 
 WAN = Param("wan", "1 or true: the WAN pool, of the servers of all datacenters.")
 SEGMENT = Param("segment", "A network segment, or `_all`. Default: the agent's own.")
@@ -89,11 +90,13 @@ def _is_wan(request: ApiRequest) -> bool:
 
 @route("PUT", "/v1/agent/join/", Operation("{address}", (WAN,)), prefix=True)
 async def join(request: ApiRequest) -> ApiResponse:
-    """Join the pool at an address."""
+    """Join the pool at an address. With `wan`, a restored copy is promoted first."""
     await request.require("agent", "write", request.agent.config.node_name)
     delegate = request.agent.delegate
     if _is_wan(request) and request.agent.config.gossip.by_gateways:
         raise HttpError(500, "WAN join is disabled when wan federation via mesh gateways is enabled")
+    if _is_wan(request) and request.agent.config.server and request.agent.security.generations.is_copy:
+        await request.call("Cluster.Promote", PromoteRequest(datacenter=request.agent.config.datacenter))
     try:
         await (delegate.join_wan if _is_wan(request) else delegate.join)([request.rest])
     except JoinError as error:

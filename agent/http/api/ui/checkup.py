@@ -249,7 +249,8 @@ async def collect_facts(
         audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
         has_namespaces=agent.namespaces.enabled,
         raft_voters=agent.raft_voters,
-        is_invited=config.remember_servers and config.auto_encrypt.tls,
+        is_invited=config.is_invited,
+        generation=agent.security.generations.own,
         releases={member.name: read_release(member) for member in members if member.status is Status.ALIVE},
     )
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,11 +13,25 @@ from pathlib import Path
 
 from tests.support.netns import Network
 from tests.support.tools import need_program
+from tests.system.upgrade.releases import checkout
+
+_PROGRAM = """#!{python} -P
+import os, sys
+sys.path.insert(0, {tree!r})
+os.environ["PYTHONPATH"] = {tree!r}
+from lictor import main
+sys.exit(main())
+"""
 
 
 def find_commands(output: str) -> list[str]:
     """Return the commands for servers and for clients that `init` has printed."""
     return re.findall(r"^    (lictor cluster join .*)$", output, re.MULTILINE)
+
+
+def invite(server: "Machine", flags: str = "") -> str:
+    """Return a new invitation."""
+    return server.type(f"lictor cluster invite {flags} 2>/dev/null").strip()
 
 
 class Machine:
@@ -30,6 +45,28 @@ class Machine:
         self.home.mkdir()
         self.environment = {"HOME": str(self.home), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
         network.undo.callback(self.power_off)
+
+    def install(self, commit: str) -> None:
+        """Let `lictor` be an earlier release from now on, or with "" the current one again."""
+        directory = self.home.with_name(f"{self.home.name}-bin")
+        self.environment["PATH"] = f"{directory}:" + self.environment["PATH"].removeprefix(f"{directory}:")
+        directory.mkdir(exist_ok=True)
+        (program := directory / "lictor").unlink(missing_ok=True)
+        if commit:
+            tree = str(checkout(commit))
+            program.write_text(_PROGRAM.format(python=sys.executable, tree=tree))
+            program.chmod(0o755)
+
+    def reinstall(self) -> None:
+        """Cut the power, and lose all files."""
+        self.power_off()
+        shutil.rmtree(self.home)
+        self.home.mkdir()
+
+    def write(self, path: str, text: str) -> None:
+        """Write a file of the home."""
+        (self.home / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.home / path).write_text(text)
 
     def start(self, command: str, user: bool = True) -> subprocess.Popen[str]:
         """Start a line of shell; without `user` as root."""

@@ -9,8 +9,7 @@ import sys
 import pytest
 
 from tests.support.netns import SUBNET, Network
-from tests.support.waiting import until
-from tests.system.cluster.security.machines import Machine, find_commands
+from tests.system.cluster.security.machines import Machine, find_commands, invite
 from tests.system.upgrade.releases import checkout
 
 pytestmark = [
@@ -20,10 +19,6 @@ pytestmark = [
 
 def move(machine, address):
     assert machine.run(f"ip address flush dev eth0 && ip address add {address} dev eth0", user=False)[0] == 0
-
-
-def invite(server, flags=""):
-    return server.type(f"lictor cluster invite {flags} 2>/dev/null").strip()
 
 
 def is_changed(machine, command):
@@ -146,7 +141,7 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         assert "Nothing was changed" in new.refused(f"lictor cluster init -restore={tmp_path}/cut.snap")
         assert not new.list_files()
         output = new.type(f"lictor cluster init -restore={tmp_path}/a.snap")
-        assert "other hosts were a, b." in output and "lacks dc2" in output
+        assert "other hosts were a, b." in output and "the datacenter dc2" in output
         assert invitation.rpartition("/")[2][:8] not in new.type("lictor cluster invitations")
         for_servers, for_clients = find_commands(output)
         token = client.token
@@ -156,11 +151,10 @@ def test_clients_and_a_datacenter_outlive_the_servers(tmp_path):
         far2.until("lictor kv get -datacenter=dc1 a", "kept")
         far.type("lictor cluster allow e cache")
 
-        old.run("lictor cluster start")  # It leads alone, and finds the others through the client.
-        old.until("cat .local/state/lictor/logs/agent.log", "this server was removed")
-        until(lambda: not old.list_processes())
+        old.type("lictor cluster start")  # It leads alone, and finds the others through the client.
+        old.until("cat .local/state/lictor/logs/agent.log", "has replaced")
         assert "a " not in new.type("lictor operator raft list-peers | cut -c1-2")
-        old.until(for_servers, "a has joined")  # Once the pool knows that it has stopped.
+        assert "a has joined" in old.type(f"lictor cluster stop && {for_servers}")
         assert old.type("lictor kv get a").strip() == "kept"
 
 
