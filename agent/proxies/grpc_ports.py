@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections import Counter
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Protocol, cast
 
 from eventloop.open_files import is_in_reserve
 from eventloop.reserved_ports import listen_at
@@ -104,7 +104,7 @@ class _CountedConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection; abort it above the limit, or if the agent is short of descriptors."""
-        assert isinstance(transport, asyncio.Transport)
+        transport = cast(asyncio.Transport, transport)  # Those of uvloop are no subclass.
         self._client = peer_host(transport.get_extra_info("peername"))
         self._clients[self._client] += 1
         self._inner.connection_made(transport)

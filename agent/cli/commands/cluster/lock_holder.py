@@ -4,51 +4,49 @@ import contextlib
 import os
 import subprocess
 from pathlib import Path
+from typing import NamedTuple
+
+_LOCKS = Path("/proc/locks")
 
 
-def find_lock_holder(lock_file: Path) -> int | None:
-    """Return the process with the exclusive lock; None if this user sees none.
+class _Process(NamedTuple):
+    pid: int
+    parent: int
+    command: str
 
-    Its children may share the lock, and are left out.
+
+def find_lock_holder(lock_file: Path, arguments: list[str], is_inherited: bool = False) -> int | None:
+    """Return the process that was started with `arguments`, and has the lock; None if this user sees none.
+
+    The system names only the process that has taken a lock. If that `is_inherited`, or without `/proc`, the arguments
+    alone decide, provided that a single process and its children have them.
     """
-    parents = _list_by_proc(lock_file) if os.path.isdir("/proc/self/fdinfo") else _list_by_lsof(lock_file)
-    return min((pid for pid, parent in parents.items() if parent not in parents), default=None)
+    text = f" {' '.join(arguments)} "
+    matching = {process.pid: process for process in _list_processes() if text in f"{process.command} "}
+    if is_inherited or not _LOCKS.exists():
+        started = [process.pid for process in matching.values() if process.parent not in matching]
+        return started[0] if len(started) == 1 else None
+    status = lock_file.stat()
+    device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
+    for line in _LOCKS.read_text().splitlines():
+        match line.split():
+            case [_, "FLOCK", _, "WRITE", pid, file, *_] if int(pid) > 0 and file.endswith(f":{status.st_ino}"):
+                # Btrfs and overlays report another device here.
+                if file.startswith(f"{device}:") or int(pid) in matching:
+                    return int(pid)
+    return None
 
 
-def _list_by_proc(lock_file: Path) -> dict[int, int]:
-    """Return the holders, each with its parent."""
-    target, parents = os.path.realpath(lock_file), {}
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # It has ended, or is another user's.
-            if any(_holds_lock(link, target) for link in (process / "fd").iterdir()):
-                parents[int(process.name)] = int((process / "stat").read_bytes().rpartition(b")")[2].split()[1])
-    return parents
-
-
-def _holds_lock(link: Path, target: str) -> bool:
-    try:
-        # A container may have another file at the same path. Names come first, as `stat` hangs on a dead mount.
-        if os.path.basename(os.readlink(link)) != os.path.basename(target) or not link.samefile(target):
-            return False
-        lines = (link.parent.with_name("fdinfo") / link.name).read_text().splitlines()
-    except OSError:
-        return False
-    return any(line.startswith("lock:") and "WRITE" in line.split() for line in lines)
-
-
-def _list_by_lsof(lock_file: Path) -> dict[int, int]:
-    """The same without `/proc`. Locks are not shown there, but only a holder has the file open for writing."""
-    command = ["lsof", "-FpRa", "--", str(lock_file)]
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return {}
-    parents, pid, parent = {}, 0, 0
-    for line in done.stdout.splitlines():
-        if line.startswith("p"):
-            pid = int(line[1:])
-        elif line.startswith("R"):
-            parent = int(line[1:])
-        elif line in ("aw", "au"):
-            parents[pid] = parent
-    return parents
+def _list_processes() -> list[_Process]:
+    if not _LOCKS.exists():
+        command = ["ps", "-axww", "-o", "pid=,ppid=,command="]
+        lines = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False).stdout
+        rows = (line.split(maxsplit=2) for line in lines.splitlines())
+        return [_Process(int(row[0]), int(row[1]), row[2]) for row in rows if len(row) == 3]
+    processes = []
+    for directory in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # It has ended.
+            parent = int((directory / "stat").read_bytes().rpartition(b")")[2].split()[1])
+            words = os.fsdecode((directory / "cmdline").read_bytes()).replace("\0", " ")
+            processes.append(_Process(int(directory.name), parent, words))
+    return processes

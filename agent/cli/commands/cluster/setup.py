@@ -35,7 +35,7 @@ from agent.config.shared_settings import find_missing
 from agent.security.server_certificate import CLOCK_SKEW
 from http_client.api.blocking import ApiClient
 from mesh.identity.agent_ca import create_authority
-from model.generations import FIRST, create_generation
+from model.generations import FIRST, Generation, create_generation
 from model.go.errors import go_text
 from model.go.json import to_json
 from model.invitations import CLIENT, SERVER, InvitationText, agent_token, fingerprint
@@ -224,6 +224,7 @@ def _prepare_primary(flags: Flags, datacenter: str, secrets: ClusterSecrets | No
         gossip_key=secrets.gossip_key,
         agent_secret=str(uuid.uuid4()),
         domain=secrets.domain,
+        generations={datacenter: Generation()},
         advertise_addr=read_address(flags, "advertise"),
     )
     return settings, secrets

@@ -156,11 +156,11 @@ class BackgroundProcess:
     """A process in a session of its own, with its log and its PID in the data directory."""
 
     def __init__(self, host: Host, name: str = "agent", lock: str = "lock") -> None:
-        self._host = host
         self._log = host.data_dir / "logs" / f"{name}.log"
         self._errors = self._log.with_name("stderr.log")
         self._pid_file = host.data_dir / f"{name}.pid"
         self._lock_file = host.data_dir / lock
+        self._arguments = ["agent", f"-config-dir={host.config_dir}"]
         self._process: subprocess.Popen[bytes] | None = None
 
     def find_account(self) -> str:
@@ -184,8 +184,10 @@ class BackgroundProcess:
     def _spawn(self) -> subprocess.Popen[bytes]:
         options = (f"-pid-file={self._pid_file}", f"-log-file={self._log}", "-log-rotate-max-files=7")
         with self._errors.open("wb") as errors:
-            arguments = ["agent", f"-config-dir={self._host.config_dir}", *options]
-            return _start_process(arguments, stdout=subprocess.DEVNULL, stderr=errors)
+            return _start_process([*self._arguments, *options], stdout=subprocess.DEVNULL, stderr=errors)
+
+    def _find_process(self) -> int | None:
+        return find_lock_holder(self._lock_file, self._arguments)
 
     def has_exited(self) -> bool:
         return self._process is not None and self._process.poll() is not None
@@ -197,11 +199,13 @@ class BackgroundProcess:
             return True
         if not self.is_running():
             return False
-        if (holder := find_lock_holder(self._lock_file)) is not None:
+        if (holder := self._find_process()) is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(holder, signal.SIGTERM)
         elif self.is_running():
-            raise CommandError("The agent runs as another user, or in a container: stop it as it was started")
+            raise CommandError(
+                "The agent was not started by `lictor cluster`, or runs in a container: stop it as it was started"
+            )
         deadline = time.monotonic() + STOP_TIMEOUT
         while self.is_running():
             if time.monotonic() > deadline:
@@ -227,12 +231,15 @@ class BackgroundBackup(BackgroundProcess):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host, "backup", "backup.lock")
+        self._arguments = ["snapshot", "agent", f"-config-dir={host.backup_dir}"]
+
+    def _find_process(self) -> int | None:
+        return find_lock_holder(self._lock_file, self._arguments, is_inherited=True)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         with self._lock_file.open("wb") as lock, self._log.open("wb") as log:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            arguments = ["snapshot", "agent", f"-config-dir={self._host.backup_dir}"]
-            process = _start_process(arguments, stdout=log, stderr=log, pass_fds=[lock.fileno()])
+            process = _start_process(self._arguments, stdout=log, stderr=log, pass_fds=[lock.fileno()])
         with contextlib.suppress(OSError):  # The disk is full.
             self._pid_file.write_text(str(process.pid))
         return process
@@ -253,7 +260,7 @@ class ForegroundProcess(BackgroundProcess):
             os.kill(self._process.pid, number)
 
     def _spawn(self) -> subprocess.Popen[bytes]:
-        return _start_process(["agent", f"-config-dir={self._host.config_dir}", f"-pid-file={self._pid_file}"])
+        return _start_process([*self._arguments, f"-pid-file={self._pid_file}"])
 
     def wait(self) -> int:
         """Return the agent's exit code. As a container's first process, this also reaps orphans."""

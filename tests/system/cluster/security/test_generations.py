@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import time
 
 import pytest
 
@@ -52,7 +53,7 @@ def test_a_rehearsal_at_the_address_of_a_server_is_followed_by_nobody(tmp_path, 
         else:
             for machine in (client, outside):
                 machine.until(LOG, "which nobody follows")
-        assert list_alive(third) == ["c"]
+        until(lambda: list_alive(third) == ["c"])  # The snapshot has the host without gossip as alive.
         for machine in (first, second):
             machine.type("lictor cluster start")
         assert [start.wait(120) for start in starts] == [0, 0]
@@ -83,7 +84,7 @@ def test_hosts_datacenters_and_peers_change_over_at_the_promotion_and_stay(tmp_p
         old.power_off()
         far.until("lictor members -wan", "failed")
         east.until("lictor peering read -name=east", "FAILING")
-        assert list_alive(new) == ["new"] and list_alive(new, "-wan") == ["new.dc1"]
+        until(lambda: list_alive(new) == ["new"] and list_alive(new, "-wan") == ["new.dc1"])
 
         assert "original's gossip key again" in new.type("lictor cluster promote")
         assert "Nothing was changed" in new.type("lictor cluster promote")
@@ -169,7 +170,8 @@ def test_a_copy_by_0_8_stops_no_server_and_gets_no_calls(tmp_path):
         server.type(f"lictor kv put a before && lictor snapshot save {tmp_path}/a.snap && lictor kv put a after")
         spare.install("5e77d02")
         spare.type(f"lictor cluster init -restore={tmp_path}/a.snap && lictor join {server.host.address}")
-        server.until(LOG, "restored from this one")
+        server.until(LOG, "member-join: c")
+        time.sleep(3 * 2)  # It would ask every two seconds whether it was removed.
         for _ in range(4):
             client.type("lictor cluster stop && lictor cluster start")
             assert "after" in client.until(f"lictor kv get -token={server.token} a", "e")

@@ -32,7 +32,7 @@ def test_hosts_that_missed_a_new_gossip_key_come_back(tmp_path):
         client = Machine(network, "client", tmp_path)
         client.type(f"lictor cluster join {invite(first)} && lictor cluster stop")
         third.power_off()
-        first.until("lictor members", "failed")
+        first.until("lictor members -wan", "failed"), first.until("lictor members", "failed")
         (old,), new = json.loads(first.get("/v1/operator/keyring"))[0]["Keys"], first.type("lictor keygen").strip()
         for step in (f"-install={new}", f"-use={new}", f"-remove={old}"):
             first.until(f"lictor keyring {step} && echo done", "done")
@@ -70,7 +70,7 @@ def test_a_replaced_server_leaves_no_voter_and_forgotten_ones_rejoin(tmp_path):
             server.type("rm .local/state/lictor/serf/*.snapshot && sed -i '/103/d' .local/state/lictor/known-servers")
             server.write(".config/lictor/agent.d/quick.hcl", 'retry_interval = "2s"')
             server.type("lictor cluster start")
-        assert f"remove-peer -address={moved}:8300" in first.until("lictor check", "2 of 3 servers alive")
+        assert "2 of 3 servers alive" in first.until("lictor check", f"remove-peer -address={moved}:8300")
         third.type("sed -i 's/^retry_join .*/retry_join = []/' .config/lictor/agent.d/cluster.hcl")
         third.type("lictor cluster start")
         first.until("lictor check", "3 of 3 servers alive", 20)
