@@ -462,7 +462,7 @@ class Agent:
         limits = config.limits
         self.security.handshake_timeout = limits.rpc_handshake_timeout or math.inf
         if self.server_role is not None:
-            self.server_role.apply_limits(config)
+            self.server_role.apply_limits(config, self.argv)
         max_request_size = max(config.txn_max_req_len, config.kv_max_value_size)
         self.delegate.set_limits(
             max(0, limits.rpc_max_conns_per_client), limits.rpc_client_timeout or math.inf, max_request_size

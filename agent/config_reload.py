@@ -101,7 +101,7 @@ def merge_reloadable(current: Config, loaded: Config) -> Config:
         loaded.http, block_endpoints=current.http.block_endpoints, max_header_bytes=current.http.max_header_bytes
     )
     changed["ui_settings"] = msgspec.structs.replace(loaded.ui_settings, folder=current.ui_settings.folder)
-    return msgspec.structs.replace(current, set_keys=loaded.set_keys, **changed)
+    return msgspec.structs.replace(current, **changed)
 
 
 def list_watched_paths(argv: list[str], config: Config) -> list[str]:

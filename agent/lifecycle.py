@@ -32,7 +32,7 @@ from agent.host.process import remove_pid_file, write_pid_file
 from agent.host.systemd import SystemdNotifier
 from agent.http.transport.early_ports import Ports
 from agent.http.transport.unix_sockets import UNIX, bind_unix, remove_stale
-from agent.joining import keep_in_lan_pool, keep_in_wan_pool
+from agent.pool_membership import keep_in_lan_pool, keep_in_wan_pool
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.server_certificate import renew_server_certificate

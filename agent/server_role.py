@@ -58,12 +58,12 @@ class ServerRole:
         """Set the gauges of the server."""
         update_server_gauges(self.server, metrics)
 
-    def apply_limits(self, config: Config) -> None:
+    def apply_limits(self, config: Config, argv: list[str]) -> None:
         """Apply the request limits, the choice of metrics for calls, and the offers to new agents."""
         server, requests = self.server, config.request_limits
         server.auto_encrypt = signing_offer(config)
         server.auto_config = auto_config_offer(config, server.gossip_key)
-        server.join_offer = join_offer(config, server.gossip_key)
+        server.join_offer = join_offer(config, argv, server.gossip_key)
         server.request_limits.configure(requests.mode, requests.read_rate, requests.write_rate)
         CALL_METRICS.configure(config.telemetry.allowed)
 

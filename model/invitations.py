@@ -20,6 +20,11 @@ NODE_NAME_RULE = "at most 63 lower-case letters, digits, - and _, beginning and 
 SECRETS_KEY = "lictor-cluster-secrets"
 """The system metadata with `ClusterSecrets` as JSON. Only archives have this row, never the state."""
 
+BACKUP_PREFIX = "lictor-backup/"
+"""How the keys of the system metadata with `BackupSettings` begin."""
+ENCRYPTED_BACKUPS = "Encrypted backups on "
+"""How the description of a host's token for backups begins if they are encrypted."""
+
 _PREFIX = "LICTOR1"
 _ADDRESS = r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+]):[0-9]{1,5}"
 _TEXT = re.compile(

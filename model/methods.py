@@ -108,10 +108,12 @@ from model.structs.catalog_rpc import (
     ServiceSpecificRequest,
 )
 from model.structs.cluster import (
+    BackupRequest,
     ClusterAuthority,
     CreatedInvitation,
     HostStatus,
     HostStatusRequest,
+    IndexedClusterStatus,
     IndexedInvitations,
     InvitationRequest,
     JoinRequest,
@@ -349,7 +351,9 @@ METHODS: dict[str, Method] = {
         Method("Cluster.Promote", PromoteRequest, PromoteResponse),
         Method("Cluster.RecordRemoval", RemovalRequest, list[str]),
         Method("Cluster.Revoke", RevokeInvitationRequest, bool),
+        Method("Cluster.SetBackup", BackupRequest, bool),
         Method("Cluster.SidecarToken", SidecarTokenRequest, str),
+        Method("Cluster.Status", DCSpecificRequest, IndexedClusterStatus),
         Method("Coordinate.ListDatacenters", Empty, list[DatacenterMap]),
         Method("Coordinate.ListNodes", DCSpecificRequest, IndexedCoordinates),
         Method("Coordinate.Node", NodeSpecificRequest, IndexedCoordinates),

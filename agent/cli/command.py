@@ -78,7 +78,9 @@ SERVER = (
     Flag("stale", "Allow any server to respond, not only the leader; the data may be slightly old.", "bool", False),
 )
 """Flags that select the servers."""
-ENCRYPT_TO = Flag("encrypt-to", "Public key, of age or SSH, for which snapshots are encrypted.", "list")
+ENCRYPT_TO = Flag(
+    "encrypt-to", "Public key, of age or SSH, for which snapshots are encrypted; or several, one on each line.", "list"
+)
 IDENTITY_FILE = Flag("identity-file", "File with the private key of an encrypted snapshot.", names="file")
 PARTITION = (
     Flag("partition", "Admin partition; only default exists. Also set by CONSUL_PARTITION.", names="|default|"),

@@ -13,7 +13,6 @@ from agent.config.definitions.files import find_on_demand, to_api_format
 from agent.config.flags import parse_flags
 from agent.config.settings import Config, ConfigError
 from agent.config.settings_reader import SettingsReader
-from agent.config.shared_settings import list_keys
 from agent.config.sources import MergedSettings, find_format, merge_sources, read_sources
 from agent.config.stanzas.gossip import find_gossip_warnings
 from agent.config.stanzas.segments import find_segment_warnings
@@ -73,7 +72,6 @@ def list_config_paths(argv: list[str], ca_paths: list[str]) -> list[str]:
 
 def _build_config(merged: MergedSettings, dev: bool) -> tuple[Config, list[str]]:
     config = build_config(SettingsReader(merged.values), dev)
-    config = msgspec.structs.replace(config, set_keys=list_keys(merged.values))
     additional_warnings = [
         *collect_warnings(merged.values, config),
         *find_gossip_warnings(config.gossip, config.server),

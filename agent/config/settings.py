@@ -394,9 +394,6 @@ class Config(msgspec.Struct, frozen=True):
     disable_kv_key_validation: bool = True
     """Consul 1.22 and later validate by default. lictor does not, so programs that write such keys keep working."""
 
-    set_keys: tuple[str, ...] = ()
-    """The names of the keys that the sources set; see `agent.config.shared_settings`."""
-
     @property
     def is_invited(self) -> bool:
         """Whether the settings are like those that `lictor cluster` writes."""

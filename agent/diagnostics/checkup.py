@@ -8,12 +8,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from agent.diagnostics import security
+from agent.diagnostics.backups import BackupFacts, diagnose_backups
 from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.proxies import ProxyFacts, diagnose_proxies
 from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
-from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, BackupAge, SnapshotAgent
 from agent.diagnostics.spiffe import SpiffeFacts, diagnose_spiffe
 from gossip.attached_members import has_gossip
 from gossip.consul import drop_former_names, find_without_namespaces, parse_server
@@ -21,7 +21,6 @@ from gossip.core import Member, Status
 from model.errors import NoLeader
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.generations import FIRST, PROMOTE, Generation
-from model.go.durations import SECOND, format_duration
 from model.namespaces import split_namespace
 
 MAX_CLOCK_OFFSET = 10.0
@@ -81,10 +80,9 @@ class Facts(NamedTuple):
     sync: SyncFacts = SyncFacts()
     datacenter: str = "dc1"
     releases: Mapping[str, str] = {}
-    snapshot_agents: Sequence[SnapshotAgent] = ()
-    sees_snapshot_agents: bool = True
-    """Whether the caller may read the services and nodes of the expected snapshot agents."""
-    backup_age: BackupAge | None = None
+    backups: BackupFacts = BackupFacts()
+    missing_segments: Sequence[str] = ()
+    """Those of the original of a restored copy, which the servers lack."""
     audit_sinks: Sequence[AuditSinkState] = ()
     restricts_proxy_code: bool | None = None
     """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
@@ -141,7 +139,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_check_sidecars(facts),
         *diagnose_proxies(facts.proxies, facts.now),
         *diagnose_spiffe(facts.spiffe),
-        *_check_snapshots(facts),
+        *diagnose_backups(facts.backups),
         *_check_audit_log(facts),
         *security.diagnose_acls(facts.security, facts.node, facts.datacenter),
         *(_check_handshakes(facts) or security.diagnose_tls(facts.security, facts.is_server)),
@@ -204,6 +202,11 @@ def _check_servers(facts: Facts) -> Iterator[Finding]:
         groups = " / ".join(", ".join(info.name for info in alive if info.segments == kind) for kind in kinds)
         advice = "Give all servers the same `segments`, and restart them one at a time."
         yield Finding(Result.WARNING, "servers", f"their network segments differ: {groups}", advice)
+    if facts.missing_segments:
+        text = f"they lack the original's network segments {shorten(facts.missing_segments)}"
+        yield Finding(
+            Result.WARNING, "servers", text, "Add them to `segments` on all servers, or their clients stay out."
+        )
     if not expected:
         advice = "Set retry_join to the addresses of running servers, and check the network between them."
         if facts.is_invited:
@@ -354,44 +357,6 @@ def _check_sidecars(facts: Facts) -> Iterator[Finding]:
             else "the sidecar's proxy is running"
         )
         yield Finding(Result.OK, "sidecars", text)
-
-
-def _check_snapshots(facts: Facts) -> Iterator[Finding]:
-    by_service: dict[str, list[SnapshotAgent]] = {}
-    for agent in facts.snapshot_agents:
-        by_service.setdefault(agent.service, []).append(agent)
-    for service, agents in sorted(by_service.items()):
-        finding = _check_snapshot_service(service, agents)
-        if finding.result is Result.FAULT and not any(agent.is_expected for agent in agents):
-            advice = f"If this service saves your snapshots, specify it with -snapshot-service. {finding.advice}"
-            finding = finding._replace(result=Result.WARNING, advice=advice)
-        yield finding
-    if (age := facts.backup_age) is not None and age.is_overdue:
-        since, interval = (format_duration(round(seconds) * SECOND) for seconds in age)
-        advice = (
-            "Run `lictor cluster backup` on a server, or start your own `lictor snapshot agent`. "
-            f"If you want no backups, stop it, and run `lictor kv delete {DEFAULT_LOCK_KEY}`."
-        )
-        yield Finding(Result.FAULT, "snapshots", f"the last one is {since} old; they are due every {interval}", advice)
-    if not by_service and not facts.sees_snapshot_agents:
-        advice = "If snapshot agents run, give the token service:read for their service, and node:read."
-        yield Finding(Result.WARNING, "snapshots", "not checked: the token may not see snapshot agents", advice)
-
-
-def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Finding:
-    alive = [agent for agent in agents if agent.is_alive]
-    if saving := next((agent for agent in alive if agent.is_saving), None):
-        return Finding(Result.OK, "snapshots", f"{service} saves them on {saving.node}")
-    if failing := next((agent for agent in alive if agent.is_saving is False), None):
-        text = f"{service} cannot save them on {failing.node}: {failing.output}"
-        advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
-        return Finding(Result.FAULT, "snapshots", text, advice)
-    if alive:
-        text = f"no agent of {service} is saving them"
-        advice = "If this persists, check the log of `lictor snapshot agent`: it may be unable to acquire its lock."
-        return Finding(Result.WARNING, "snapshots", text, advice)
-    advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
-    return Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
 
 
 def _check_audit_log(facts: Facts) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 import base64
 from collections.abc import Callable
+from functools import partial
 
 from agent.config.settings import Config, ConfigError
 from agent.config.shared_settings import read_shared_settings
@@ -76,7 +77,7 @@ def auto_config_offer(config: Config, gossip_key: Callable[[], bytes]) -> AutoCo
     return AutoConfigOffer(method, tuple(authorization.assertions), configured_roots(config), settings)
 
 
-def join_offer(config: Config, gossip_key: Callable[[], bytes]) -> JoinOffer | None:
+def join_offer(config: Config, argv: list[str], gossip_key: Callable[[], bytes]) -> JoinOffer | None:
     """Return what invited hosts get; None unless the server has all settings for that. Raises ConfigError."""
     has_tls = config.tls.internal_rpc.ca_key_file and config.auto_encrypt.allow_tls
     if not has_tls or not config.acl.enabled or not gossip_key():
@@ -91,7 +92,12 @@ def join_offer(config: Config, gossip_key: Callable[[], bytes]) -> JoinOffer | N
     authority = read_authority(config).certificate
     authorities = "".join(dict.fromkeys((authority, *configured_roots(config))))
     return JoinOffer(
-        authority, authorities, config.domain.rstrip("."), read_key, gossip_key, read_shared_settings(config)
+        authority,
+        authorities,
+        config.domain.rstrip("."),
+        read_key,
+        gossip_key,
+        partial(read_shared_settings, config, argv),
     )
 
 

@@ -12,8 +12,6 @@ from collections.abc import Awaitable, Coroutine
 from functools import partial
 from typing import Any, BinaryIO, NamedTuple
 
-import msgspec
-
 from agent.cli.async_kv import HttpKv
 from agent.cli.client import read_api_config
 from agent.cli.errors import CommandError
@@ -22,6 +20,7 @@ from agent.cli.output import fail
 from agent.cli.snapshots.encryption import parse_recipients
 from agent.cli.snapshots.files import download, encrypted_for
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
+from agent.snapshot_agent.host_backups import HostBackups, find_host_directory
 from agent.snapshot_agent.login import Login, LoginClient
 from agent.snapshot_agent.schedule import Outcome, Schedule, join_problems
 from agent.snapshot_agent.settings import CONNECTION, Settings, read_settings
@@ -70,37 +69,40 @@ def agent(flags: Flags) -> int:
     """Save snapshots until a signal arrives, or a single one with an interval of 0."""
     limit_arguments(flags)
     settings = read_settings(flags)
-    if flags["check"]:
-        if not settings.interval:
-            raise CommandError("Error: a schedule needs an interval of at least 1s")
-        settings = msgspec.structs.replace(settings, snapshot=msgspec.structs.replace(settings.snapshot, interval="0"))
+    if flags["check"] and not settings.interval:
+        raise CommandError("Error: a schedule needs an interval of at least 1s")
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}
     config = read_api_config({**flags.values, **connection, "stale": False})
     # The namespace is that of the lock and the service: it must not narrow the snapshots.
     reader_config = config._replace(params={**config.params, "stale": settings.snapshot.stale, "ns": ""})
     if not settings.login.auth_method:
-        return _run(settings, ApiClient(config), ApiClient(reader_config))
+        return _run(flags, settings, ApiClient(config), ApiClient(reader_config))
     login = Login(settings.login, config)
     try:
-        return _run(settings, LoginClient(config, login), LoginClient(reader_config, login))
+        return _run(flags, settings, LoginClient(config, login), LoginClient(reader_config, login))
     finally:
         login.log_out()
 
 
-def _run(settings: Settings, api: ApiClient, reader: ApiClient) -> int:
+def _run(flags: Flags, settings: Settings, api: ApiClient, reader: ApiClient) -> int:
     """Save the snapshots that `reader` downloads; returns the exit code."""
     try:
         stores = [open_store(destination, os.environ) for destination in settings.destinations]
     except CloudError as error:
         return fail(f"Error: {error}")
     saver = SnapshotSaver(settings, reader, stores)
-    if not settings.interval:
+    directory = find_host_directory(flags["config-dir"])
+    host = HostBackups(directory, settings, stores, api.within("")) if directory is not None else None
+    if flags["check"] and host is not None:
+        with contextlib.suppress(ApiError):  # Servers before 0.9 store nothing, and the snapshot shows other errors.
+            host.publish(is_proven=False)
+    if flags["check"] or not settings.interval:
         problem = asyncio.run(_save_once(saver))
         return fail(f"Error saving snapshot: {problem}") if problem else 0
     if settings.datacenter and settings.datacenter != api.get("/v1/catalog/datacenters")[0]:
         raise CommandError("Error: snapshots of another datacenter need -interval=0")
-    return asyncio.run(_SnapshotDaemon(settings, api, saver).run())
+    return asyncio.run(_SnapshotDaemon(settings, api, saver).run(host))
 
 
 async def _save_once(saver: "SnapshotSaver") -> str:
@@ -190,7 +192,7 @@ class SnapshotSaver:
             with tempfile.NamedTemporaryFile(dir=scratch) as named:
                 target = writer.enter_context(open(named.name, "r+b"))
                 files: dict[str, BinaryIO] = {key: readers.enter_context(open(named.name, "rb")) for key in keys}
-            with encrypted_for(self._recipients, target, scratch) as plain:
+            with encrypted_for(self._recipients, target, scratch, ReservingWriter(target, scratch).write) as plain:
                 download(self._api, plain, ReservingWriter(plain, scratch).write)
             writer.close()
             readers.pop_all()
@@ -241,8 +243,10 @@ class _SnapshotDaemon:
         self._jobs: dict[str, _Job] = {}
         """At most one for each store. A job outlasts the loss of the lock, as its thread cannot be stopped."""
 
-    async def run(self) -> int:
+    async def run(self, host: HostBackups | None = None) -> int:
         """Run until SIGINT or SIGTERM."""
+        if host is not None:
+            self._tasks.run("publishing the settings", host.publish_until_stored())
         try:
             await run_until_signal(self._serve())
             log.info("Snapshot agent stopped")

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from agent.cli.snapshots.files import CHUNK_SIZE, open_private
+from agent.cli.snapshots.marker import require_marker
 from agent.snapshot_agent.azure_blob import AzureContainer
 from agent.snapshot_agent.buckets import Bucket
 from agent.snapshot_agent.google_storage import GoogleBucket
@@ -108,10 +109,13 @@ class DirectoryStore:
 
     def __init__(self, path: str) -> None:
         self.name = path
+        self.marker = ""
+        """If set, the directory is used only while it has this one."""
         self._directory = Path(path)
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Copy a snapshot; the file gets its name when it is complete."""
+        self._require_marker()
         for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Left by a killed agent.
             if _NAME.fullmatch(leftover.name.removesuffix(_PARTIAL)):
                 with contextlib.suppress(OSError):  # A failed deletion must not prevent new snapshots.
@@ -131,7 +135,12 @@ class DirectoryStore:
 
     def list_names(self) -> list[str]:
         """Return the names of the directory's files."""
+        self._require_marker()
         return os.listdir(self._directory)
+
+    def _require_marker(self) -> None:
+        if self.marker:
+            require_marker(self._directory, self.marker)
 
     def delete(self, name: str) -> None:
         """Delete a file."""

@@ -138,6 +138,52 @@ class PromoteResponse(Wire, frozen=True):
     has_former_key: bool = False
 
 
+class BackupSettings(Wire, frozen=True):
+    """How a host saves snapshots, without any credentials. `directory` is set unless a file names its `stores`.
+
+    The servers fill in `node` and `generation`. `marker` is that of the directory.
+    """
+
+    node: str = ""
+    generation: int = 0
+    stores: list[str] | None = None
+    directory: str = ""
+    marker: str = ""
+    interval: str = ""
+    retain: int = 0
+    recipients: list[str] | None = None
+
+
+class BackupRequest(Wire, frozen=True):
+    """Arguments of `Cluster.SetBackup`; without `settings`, the node's are deleted.
+
+    Only a change that `is_proven` also ends settings from before a rebuild: any other may be taken back.
+    """
+
+    datacenter: str = ""
+    node: str = ""
+    settings: BackupSettings | None = None
+    is_proven: bool = False
+    token: str = ""
+
+
+class ClusterStatus(Wire, frozen=True):
+    """A datacenter's generation and backups. `missing_segments` are those that only the original of a copy had."""
+
+    datacenter: str = ""
+    trust_domain: str = ""
+    generation: int = 0
+    is_copy: bool = False
+    missing_segments: list[str] | None = None
+    backups: list[BackupSettings] | None = None
+
+
+class IndexedClusterStatus(Meta, frozen=True):
+    """The reply of `Cluster.Status`."""
+
+    status: ClusterStatus = ClusterStatus()
+
+
 class JoinRequest(Wire, frozen=True):
     """Arguments of `Cluster.Join`.
 
@@ -237,3 +283,4 @@ class RemovalRequest(Wire, frozen=True):
     node: str = ""
     node_id: str = ""
     token: str = ""
+    knows_generations: Annotated[bool, WIRE_OMIT] = False

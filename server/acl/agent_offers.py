@@ -39,4 +39,5 @@ class JoinOffer(NamedTuple):
     domain: str
     read_key: Callable[[], str]
     gossip_key: Callable[[], bytes]
-    settings: SharedSettings = SharedSettings()
+    read_settings: Callable[[], SharedSettings] = SharedSettings
+    """Reads the disk, too."""

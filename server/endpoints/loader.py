@@ -35,6 +35,7 @@ _MODULES = {
     ),
     "namespaces": ("definitions", "obstacles", "status"),
     "operator": (
+        "backups",
         "feature_gates",
         "generations",
         "keyring",

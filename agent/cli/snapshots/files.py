@@ -34,14 +34,19 @@ def download(
 
 
 @contextlib.contextmanager
-def encrypted_for(recipients: Sequence[Any], file: BinaryIO, directory: Path | str) -> Iterator[BinaryIO]:
-    """Provide a file whose content ends up in `file`, encrypted if there are recipients. Raises OSError."""
+def encrypted_for(
+    recipients: Sequence[Any], file: BinaryIO, directory: Path | str, write: Callable[[bytes], object] | None = None
+) -> Iterator[BinaryIO]:
+    """Provide a file whose content ends up in `file`, encrypted through `write` if there are recipients.
+
+    Raises OSError.
+    """
     if not recipients:
         yield file
         return
     with tempfile.TemporaryFile(dir=directory) as plain:
         yield plain
-        encrypt(plain, file, list(recipients))
+        encrypt(plain, file, list(recipients), write)
 
 
 @contextlib.contextmanager

@@ -8,10 +8,11 @@ from model.codec.wire import WireError, from_wire
 from model.commands import CommandType
 from model.generations import FIRST, STATE_KEY
 from model.go.json import JsonError, decode_json
-from model.invitations import SECRETS_KEY, group_by_host
+from model.invitations import BACKUP_PREFIX, ENCRYPTED_BACKUPS, SECRETS_KEY, backup_accessor, group_by_host
 from model.membership import SEGMENT_KEY
 from model.structs.acl import ACLToken
-from model.structs.cluster import ClusterSecrets, StoredGeneration
+from model.structs.cluster import BackupSettings, ClusterSecrets, StoredGeneration
+from model.structs.messages.peering_messages import PEERING
 from server.fsm import read_records
 from server.snapshot_archive import ArchiveError, read_archive
 
@@ -30,12 +31,14 @@ class Origin(NamedTuple):
     generation: int
     segments: set[str]
     peers: list[str]
+    backups: list[str]
+    """A description of each host's backups."""
 
 
 def read_origin(source: BinaryIO) -> Origin:
     """Verify an archive, and return its origin. Raises ArchiveError."""
     cluster_id, datacenter, tokens, secrets = "", "", [], None
-    generation, segments, peers = FIRST, set(), []
+    generation, segments, peers, backups = FIRST, set(), [], {}
     with read_archive(source)[1] as state:
         try:
             for kind, value in read_records(cast(BinaryIO, state))[1]:
@@ -43,9 +46,12 @@ def read_origin(source: BinaryIO) -> Origin:
                     datacenter = datacenter or str(value.get("Datacenter") or "")
                     segments.add(str((value.get("NodeMeta") or {}).get(SEGMENT_KEY) or ""))
                 elif kind == CommandType.PEERING:
-                    peers.append(str(value.get("Name") or ""))
+                    peers.append(PEERING.decode_raw_string(value).name)
                 elif kind == CommandType.SYSTEM_METADATA and value.get("Key") == STATE_KEY:
                     generation = decode_json(StoredGeneration, value["Value"].encode(), unknown="ignore").number
+                elif kind == CommandType.SYSTEM_METADATA and value["Key"].startswith(BACKUP_PREFIX):
+                    row = decode_json(BackupSettings, value["Value"].encode(), unknown="ignore")
+                    backups[row.node] = f"to {', '.join(row.stores or ())}{', encrypted' * bool(row.recipients)}"
                 elif kind == CommandType.CA_CONFIG:
                     cluster_id = str(value.get("ClusterID") or "")
                 elif kind == CommandType.ACL_TOKEN:
@@ -57,13 +63,10 @@ def read_origin(source: BinaryIO) -> Origin:
     datacenter = secrets.datacenter if secrets else datacenter
     agents = (group[-1] for group in group_by_host(tokens).values())
     hosts = {item.node_name: item.datacenter for token in agents for item in token.node_identities or ()}
-    return Origin(
-        cluster_id,
-        datacenter,
-        hosts,
-        {token.secret_id for token in tokens},
-        secrets,
-        generation,
-        segments - {""},
-        peers,
-    )
+    by_accessor = {token.accessor_id: token for token in tokens}
+    for node in (node for node, place in hosts.items() if place == datacenter and backup_accessor(node) in by_accessor):
+        is_encrypted = by_accessor[backup_accessor(node)].description.startswith(ENCRYPTED_BACKUPS)
+        backups.setdefault(node, f"{'encrypted, ' * is_encrypted}with settings that are not in the snapshot")
+    described = [f"on {node} ({text})" for node, text in sorted(backups.items())]
+    secret_ids = {token.secret_id for token in tokens}
+    return Origin(cluster_id, datacenter, hosts, secret_ids, secrets, generation, segments - {""}, peers, described)

@@ -79,7 +79,7 @@ async def join(context: Context, args: JoinRequest) -> JoinResponse:
         _check_secondary(context, args)
         reply = msgspec.structs.replace(reply, primary_servers=_list_wan_addresses(context, context.primary_datacenter))
     if invitation.role == SERVER and not args.new_datacenter:
-        reply = msgspec.structs.replace(reply, settings=offer.settings)
+        reply = msgspec.structs.replace(reply, settings=await asyncio.to_thread(offer.read_settings))
     if args.dry_run:
         await confirm_leadership(context)
         await _check_admission(context, args)

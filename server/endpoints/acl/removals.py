@@ -101,6 +101,8 @@ async def delete_tombstones(context: Context, node: str, node_id: str) -> None:
 @local("Cluster.IsRemoved")
 async def check_removal(context: Context, args: RemovalRequest) -> bool:
     """Return whether this server leads, and keeps another one out. That has no token any more, so none is needed."""
+    if context.generations.is_copy and not args.knows_generations:  # It may be a server of the original.
+        return False
     if not (context.raft.is_leader and is_removed(context, args.node, args.node_id)):
         return False
     await confirm_leadership(context)
@@ -112,7 +114,9 @@ async def query_removal(context: Context, node_id: str, addresses: Iterable[str]
 
     Unless this server `trusts_all`, the word of an outsider does not count.
     """
-    args = RemovalRequest(datacenter=context.datacenter, node=context.node_name, node_id=node_id)
+    args = RemovalRequest(
+        datacenter=context.datacenter, node=context.node_name, node_id=node_id, knows_generations=True
+    )
 
     async def query(address: str) -> bool:
         with contextlib.suppress(OSError, RpcError):

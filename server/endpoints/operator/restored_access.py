@@ -9,7 +9,7 @@ from model.acl.hashes import token_hash
 from model.acl.identities import ANONYMOUS_ID, GLOBAL_MANAGEMENT_ID
 from model.generations import FIRST, STATE_KEY
 from model.go.json import decode_json
-from model.invitations import SECRETS_KEY, group_by_host, is_management
+from model.invitations import BACKUP_PREFIX, SECRETS_KEY, group_by_host, is_management
 from model.membership import SEGMENT_KEY
 from model.structs.acl import ACLLink, ACLPolicy, ACLToken
 from model.structs.cluster import ClusterSecrets, FormerCluster, StoredGeneration
@@ -23,7 +23,7 @@ from server.state.store import Store
 
 
 class Membership(NamedTuple):
-    """The hosts of a cluster that admits them by invitation: `metadata` has its invitations and tombstones."""
+    """The hosts of a cluster that admits them by invitation: `metadata` has its invitations, tombstones and backups."""
 
     cluster_id: str
     server_ids: frozenset[str]
@@ -46,7 +46,11 @@ def capture_membership(context: Context) -> Membership | None:
         frozenset(server.id for server in context.raft.servers),
         store.acl.tokens.snapshot(),
         store.acl.policy_by_name(invitations.HOST_POLICY)[0],
-        [row for prefix in (invitations.PREFIX, removals.PREFIX) for row in store.metadata.rows.with_prefix(prefix)],
+        [
+            row
+            for prefix in (invitations.PREFIX, removals.PREFIX, BACKUP_PREFIX)
+            for row in store.metadata.rows.with_prefix(prefix)
+        ],
         generation,
         context.join_offer.gossip_key(),
         frozenset(_digest_peering_secrets(store)).difference(generation.held_secrets or ()),
@@ -132,6 +136,8 @@ def _keep_membership(store: Store, meta: ArchiveMeta, membership: Membership) ->
         for server in meta.servers:
             if server.id not in membership.server_ids:
                 store.metadata.rows.put(SystemMetadataEntry(key=removals.id_key(server.id), value=server.address))
+    else:
+        store.metadata.rows.delete_prefix(BACKUP_PREFIX)
     for token in (token for group in archived_hosts.values() for token in group):
         store.acl.tokens.delete(token.accessor_id)
     for row in membership.metadata:

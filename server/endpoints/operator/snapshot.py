@@ -133,7 +133,7 @@ async def _describe_cluster(context: Context, offer: JoinOffer) -> ClusterSecret
         gossip_key=base64.b64encode(offer.gossip_key()).decode(),
         authorities=offer.authorities,
         authority_key=authority_key,
-        settings=offer.settings,
+        settings=await asyncio.to_thread(offer.read_settings),
         clients=clients,
         wan_servers=wan_servers[:MAX_CONTACTS],
     )

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from agent.diagnostics.backups import BackupFacts
 from agent.diagnostics.catalog_sync import SyncFacts, SyncFailure
 from agent.diagnostics.checkup import Facts, describe_offset, diagnose, hide_members
 from agent.diagnostics.findings import Result, is_healthy
@@ -172,7 +173,7 @@ def _snapshot_agent(node: str, saving: str = "", alive: str = "passing", gossip:
     ],
 )
 def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNode], result: str, text: str) -> None:
-    findings = diagnose(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
+    findings = diagnose(Facts(**WELL, backups=BackupFacts(read_snapshot_agents(instances))))
     (finding,) = [finding for finding in findings if finding.subject == "snapshots"]
     assert finding.result == result and text in finding.text
 
@@ -180,7 +181,7 @@ def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNo
 def test_an_unexpected_service_with_the_checks_of_a_snapshot_agent_only_warns() -> None:
     agents = [agent._replace(is_expected=False) for agent in read_snapshot_agents([_snapshot_agent("b", "critical")])]
     [finding] = [
-        finding for finding in diagnose(Facts(**WELL, snapshot_agents=agents)) if finding.subject == "snapshots"
+        finding for finding in diagnose(Facts(**WELL, backups=BackupFacts(agents))) if finding.subject == "snapshots"
     ]
     assert finding.result is Result.WARNING and "-snapshot-service" in finding.advice
 

@@ -129,7 +129,7 @@ def reconfigure(agent: Agent, **changes: Any) -> None:
 
 def test_a_secured_cluster_has_no_problems(cluster: Cluster) -> None:
     client = cluster.start(tls={"verify_incoming": False}, auto_encrypt={"tls": True})
-    expect(cluster.server, "No problems found")
+    assert "\n1 warning" in expect(cluster.server, "! snapshots +this cluster has no scheduled backups")
     subjects = re.findall(r"✓ (\w+)", expect(client, "No problems found"))
     assert {"joining", "catalog", "token", "TLS", "ACLs"} <= set(subjects)
 

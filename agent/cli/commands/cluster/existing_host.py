@@ -4,8 +4,8 @@ import contextlib
 
 from agent.cli.commands.cluster.addresses import follow_address, read_address
 from agent.cli.commands.cluster.host import Host
+from agent.cli.commands.cluster.host_status import NotAdmitted, Standing, find_standing
 from agent.cli.commands.cluster.local_agent import LocalAgent, explain_interrupt
-from agent.cli.commands.cluster.standing import NotAdmitted, Standing, find_standing
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cluster.generation_file import load_generations

@@ -5,6 +5,7 @@ import time
 from typing import Any
 
 from agent.cli.client import create_client
+from agent.cli.commands.cluster.backup_records import forget_backups
 from agent.cli.commands.cluster.invitations import check_services
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -82,13 +83,14 @@ def remove(flags: Flags) -> int:
     invitations = api.find("/v1/cluster/invitations") or []  # Now, as the caller's own token may be deleted.
     if member is None or member["Tags"].get("role") == "consul":  # A client does not start without its token.
         _record_removal(api, node)
+    had_backups = forget_backups(api, node)
     # The user's token goes first, as it can create those of sidecars; the agent's last, as it reserves the name.
     deleted = _delete_tokens(api, tokens, {user_accessor(node), replication_accessor(node), backup_accessor(node)})
     tokens = _list_tokens(api)
     services = {item["ServiceName"] for token in tokens.values() for item in token.get("ServiceIdentities") or ()}
     deleted += _delete_tokens(api, tokens, {sidecar_accessor(node, service) for service in services})
     deleted += _delete_tokens(api, tokens, {agent_accessor(node)})
-    if member is None and not deleted and api.get(f"/v1/catalog/node/{node}") is None:
+    if member is None and not deleted and not had_backups and api.get(f"/v1/catalog/node/{node}") is None:
         raise CommandError(f"There is no node named {node}: see `lictor members`")
     for invitation in invitations:
         key = "" if invitation.get("NoGossip") else " and get the current gossip key"

@@ -1,7 +1,15 @@
 """`cluster promote`: lets a restored copy take the place of its original."""
 
+import sys
+
 from agent.cli.client import create_client
+from agent.cli.commands.cluster.backup import Choices, resume_backups
+from agent.cli.commands.cluster.backup_records import BackupRecords
+from agent.cli.commands.cluster.existing_host import open_agent
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 
 TIMEOUT = 90.0
 
@@ -23,4 +31,15 @@ def promote(flags: Flags) -> int:
         "If `lictor members` lacks a host after a minute, run `lictor cluster join` there. For a datacenter, run\n"
         "`lictor join -wan ADDRESS` here, and for a peer that is not connected, establish the peering again."
     )
+    _continue_backups(flags, api.within(""))
     return 0
+
+
+def _continue_backups(flags: Flags, api: ApiClient) -> None:
+    """Set up the backups that the original had, or say what keeps this host from it."""
+    try:
+        records = BackupRecords(api)
+        if records.find_latest() is not None:
+            resume_backups(open_agent(flags), api, records, Choices())
+    except (CommandError, ApiError, OSError) as error:
+        print(f"Warning: the backups do not continue yet (`lictor cluster backup -resume`). {error}", file=sys.stderr)

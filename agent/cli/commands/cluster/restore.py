@@ -52,10 +52,10 @@ class Backup:
         """Replace the state of the new cluster. Raises ApiError."""
         upload(agent.connect(secret, RESTORE_TIMEOUT), self._file)
 
-    def describe(self, config: Config, is_copy: bool) -> str:
+    def describe(self, config: Config, config_dir: Path, is_copy: bool) -> str:
         """Return what is restored and what is not, and what the operator must do about the other hosts."""
         lines = ["All data and tokens of the snapshot are restored. Its invitations have ended."]
-        if missing := find_missing(self.settings, config, self._origin.segments):
+        if missing := find_missing(self.settings, config, config_dir, self._origin.segments):
             lines.append(
                 f"Warning: the snapshot's server also had {printable(', '.join(missing))}.\n"
                 "Add what you need to a file beside cluster.hcl, and run `lictor cluster stop` and `start`."
@@ -68,6 +68,12 @@ class Backup:
                 f"Its other hosts were {printable(shorten(others, 10))}.\n"
                 "Run the commands below on them, or on new hosts with these names, which get their services. Begin\n"
                 "with those whose services are called. `lictor cluster remove NAME` forgets a host that is gone."
+            )
+        if self._origin.backups:
+            command = PROMOTE if is_copy else "lictor cluster backup -resume"
+            lines.append(
+                f"It had backups {printable(shorten(self._origin.backups))}.\n"
+                f"None are saved now: `{command}` continues them."
             )
         if self.secrets is None:
             lines.append("The snapshot has no gossip key and no CA for agents, so these are new.")

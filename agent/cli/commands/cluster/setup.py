@@ -19,10 +19,10 @@ from agent.cli.commands.cluster.admission import (
 from agent.cli.commands.cluster.config_file import Settings
 from agent.cli.commands.cluster.existing_host import resume
 from agent.cli.commands.cluster.host import Host, find_http_address, hold_ports
+from agent.cli.commands.cluster.host_status import NotAdmitted, find_standing
 from agent.cli.commands.cluster.invitations import check_services, format_join_command, request_invitation
 from agent.cli.commands.cluster.local_agent import LocalAgent, defer_interrupts, explain_interrupt
 from agent.cli.commands.cluster.restore import Backup, open_backup
-from agent.cli.commands.cluster.standing import NotAdmitted, find_standing
 from agent.cli.commands.cluster.supervisors import choose_supervisors
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
@@ -202,7 +202,7 @@ def _create_first_server(
     print(f"Its configuration is in {host.config_dir}, and your management token in {token_file}.")
     print(agent.supervisor.describe())
     if backup:
-        print(backup.describe(config, is_copy=admission is None))
+        print(backup.describe(config, host.config_dir, is_copy=admission is None))
     return invitations
 
 
@@ -300,7 +300,7 @@ def _admit(agent: LocalAgent, admission: Admission) -> None:
     print(f"{config.node_name} has joined the cluster as a {role}, at {config.advertise_addr}.")
     print(f"Its configuration is in {host.config_dir}, and your {'management ' * config.server}token in {token_file}.")
     print(agent.supervisor.describe())
-    if missing := find_missing(admission.settings.shared, config):
+    if missing := find_missing(admission.settings.shared, config, host.config_dir):
         print(f"Warning: the leader also has {printable(', '.join(missing))}. Add what you need beside cluster.hcl.")
     if not config.server:
         allowed = f"may run the services {', '.join(reply.services)}" if reply.services else "may not run services yet"

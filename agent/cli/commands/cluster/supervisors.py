@@ -73,6 +73,9 @@ class Supervisor(Protocol):
     def start(self) -> None:
         """Start the agent unless it is running, without waiting for it."""
 
+    def require_mount(self, directory: Path | None) -> None:
+        """Let later starts wait for the disk of a directory, or for none, where that is possible."""
+
     def has_exited(self) -> bool:
         """Return whether the agent that `start` has started is gone."""
 
@@ -103,6 +106,12 @@ def _find_program(fallback: list[str]) -> list[str]:
     return [str(script)] if script.name == "lictor" and script.is_file() else fallback
 
 
+def _quote(word: str) -> str:
+    """Return a word as a unit file needs it."""
+    escaped = re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%").replace("\n", "\\n")
+    return f'"{escaped}"' if " " in word else escaped
+
+
 class SystemdUnit:
     """A unit, which is written from `text` if no package has installed it."""
 
@@ -123,11 +132,19 @@ class SystemdUnit:
         if self._show("LoadState") == "not-found":
             # The unit outlives this release, so it names no internal module.
             arguments = [*_find_program([sys.executable, "-P", "-m", "lictor"]), *self._arguments]
-            words = (re.sub(r'(["\\])', r"\\\1", word).replace("%", "%%") for word in arguments)
-            command = " ".join(f'"{word}"' if " " in word else word for word in words)
+            command = " ".join(map(_quote, arguments))
             write_atomically(_UNIT_DIRECTORY / self._unit, self._text.format(command=command).encode(), 0o644)
             _run("systemctl", "daemon-reload")
         _run("systemctl", "enable", "--now", "--no-block", self._unit)
+
+    def require_mount(self, directory: Path | None) -> None:
+        drop_in = _UNIT_DIRECTORY / f"{self._unit}.d" / "10-mount.conf"
+        if directory is None:
+            drop_in.unlink(missing_ok=True)
+        else:
+            make_directory(drop_in.parent)
+            write_atomically(drop_in, f"[Unit]\nRequiresMountsFor={_quote(str(directory))}\n".encode(), 0o644)
+        _run("systemctl", "daemon-reload")
 
     def has_exited(self) -> bool:
         return self._show("SubState") in ("failed", "auto-restart")
@@ -188,6 +205,9 @@ class BackgroundProcess:
 
     def _find_process(self) -> int | None:
         return find_lock_holder(self._lock_file, self._arguments)
+
+    def require_mount(self, directory: Path | None) -> None:
+        pass
 
     def has_exited(self) -> bool:
         return self._process is not None and self._process.poll() is not None

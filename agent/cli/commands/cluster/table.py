@@ -65,6 +65,12 @@ Lets the token on an invited client register services and run their sidecars. Ru
             ENCRYPT_TO,
             Flag("interval", "Time between two snapshots (1h)."),
             Flag("off", "Save no more snapshots on this host.", "bool", False),
+            Flag(
+                "resume",
+                "Use the settings that a host has had last, as after a rebuild, unless others are given.",
+                "bool",
+                False,
+            ),
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
         ),
         """
@@ -180,6 +186,7 @@ Prints the management token of an operator, and creates it on first use. Run it 
         "promote",
         "Lets a restored copy take the place of its original",
         (
+            _CONFIG_DIR,
             Flag("force", "Promote even if servers of the original respond.", "bool", False),
             Flag(
                 "renew", "On an original: take its place back from a copy that was promoted by mistake.", "bool", False
@@ -187,7 +194,8 @@ Prints the management token of an operator, and creates it on first use. Run it 
         ),
         """
 Declares that the cluster from whose snapshot `cluster init -restore` has made this one is lost. Its hosts, other
-datacenters and peers then change over, and its servers are kept out. Run it on a server, and never in a rehearsal.
+datacenters and peers then change over, its servers are kept out, and its backups continue here. Run it on a server, and
+never in a rehearsal.
 """,
         "",
         (CLIENT,),

@@ -17,7 +17,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import WIDE_GAP, confirm, fail, format_columns, format_go_json
 from agent.cli.progress import describe_download, show_progress
-from agent.cli.snapshots.encryption import parse_recipients
+from agent.cli.snapshots.encryption import describe_recipients, parse_recipients
 from agent.cli.snapshots.files import download, encrypted_for, open_private, open_snapshot, upload
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
@@ -139,6 +139,8 @@ def _save_verified(api: ApiClient, flags: Flags, file: Path, unverified: Path) -
     os.replace(unverified, file)
     sync_directory(file.parent)
     print(f"Saved and verified snapshot to index {meta.index}")
+    if recipients:
+        print(f"It is {describe_recipients(len(recipients))}.", file=sys.stderr)
     if flags["namespace"]:
         print(_ONLY_DEFAULT, file=sys.stderr)
     return 0

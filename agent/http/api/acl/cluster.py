@@ -5,10 +5,13 @@ from typing import Any
 import msgspec
 
 from agent.http.api.acl.routes import acl_route, read_options, read_response
-from agent.http.descriptions import Operation
+from agent.http.descriptions import Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.cluster import (
+    BackupRequest,
+    BackupSettings,
+    ClusterStatus,
     CreatedInvitation,
     Invitation,
     InvitationRequest,
@@ -18,6 +21,8 @@ from model.structs.cluster import (
     RevokeInvitationRequest,
     SidecarTokenRequest,
 )
+
+_PROVEN = Param("proven", "Also forget the settings from before a rebuild.", "flag")
 
 
 @acl_route("PUT", "/v1/cluster/invitation", Operation(body=InvitationRequest, answer=CreatedInvitation))
@@ -54,6 +59,31 @@ async def record_removal(request: ApiRequest) -> Any:
     """Keep a server from returning to Raft once it is out. `OlderServers` would ignore that as leaders."""
     args = RemovalRequest(datacenter=request.datacenter, node=request.require_rest("node name"))
     return {"OlderServers": await request.call("Cluster.RecordRemoval", args) or []}
+
+
+@acl_route("GET", "/v1/cluster/status", Operation(answer=ClusterStatus))
+async def read_status(request: ApiRequest) -> Any:
+    """The generation of this datacenter, and the settings of its backups."""
+    reply = await request.call("Cluster.Status", DCSpecificRequest(**read_options(request)))
+    return read_response(request, reply.status, reply)
+
+
+@acl_route("PUT", "/v1/cluster/backup", Operation(query=(_PROVEN,), body=BackupSettings, answer=bool))
+async def set_backup(request: ApiRequest) -> Any:
+    """Record how this host saves snapshots, so that a rebuild can continue that."""
+    await request.require("acl", "write")
+    config, settings = request.agent.config, await request.body(BackupSettings, limit=SMALL_BODY, unknown="error")
+    await request.call(
+        "Cluster.SetBackup", BackupRequest(config.datacenter, config.node_name, settings, request.has("proven"))
+    )
+    return True
+
+
+@acl_route("DELETE", "/v1/cluster/backup/", Operation("{node}", (_PROVEN,), answer=bool), prefix=True)
+async def delete_backup(request: ApiRequest) -> Any:
+    """Forget how a host saves snapshots; false if nothing was recorded."""
+    args = BackupRequest(request.datacenter, request.require_rest("node name"), is_proven=request.has("proven"))
+    return await request.call("Cluster.SetBackup", args)
 
 
 @acl_route("PUT", "/v1/cluster/promotion", Operation(body=PromoteRequest, answer=PromoteResponse))

@@ -22,15 +22,10 @@ from agent.diagnostics.membership import JoinFacts
 from agent.diagnostics.proxies import ProxyFacts
 from agent.diagnostics.security import LoopbackFacts, TokenState
 from agent.diagnostics.snapshot_agents import (
-    ALIVE_CHECK,
-    DEFAULT_LOCK_KEY,
     DEFAULT_SERVICE,
     MAX_OUTPUT,
-    BackupAge,
-    SnapshotAgent,
-    read_age,
-    read_snapshot_agents,
 )
+from agent.http.api.ui.checkup_backups import collect_backups
 from agent.http.api.ui.checkup_policies import diagnose_policies
 from agent.http.api.ui.checkup_security import (
     check_token,
@@ -58,13 +53,10 @@ from model.namespaces import qualified
 from model.scoped_ids import THE_NODE, ScopedID
 from model.structs.base import Empty
 from model.structs.catalog_rpc import (
-    ChecksInStateRequest,
     DCSpecificRequest,
     ServiceDumpRequest,
-    ServiceSpecificRequest,
 )
 from model.structs.config_rpc import ConfigEntryQuery
-from model.structs.kv import KeyRequest
 from model.structs.operator import RaftStats
 from model.structs.proxy_status import ProxyStatusList, ProxyStatusQuery
 
@@ -105,10 +97,9 @@ async def check(request: ApiRequest) -> dict[str, object]:
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        facts, snapshot_agents, backup_age, restricts_proxy_code, loopback, spiffe = await asyncio.gather(
+        facts, backups, restricts_proxy_code, loopback, spiffe = await asyncio.gather(
             collect_facts(agent, members, sidecars, gateways, sees_nodes),
-            _find_snapshot_agents(request),
-            _find_backup_age(request),
+            collect_backups(request, sees_nodes),
             _find_proxy_code_gate(request),
             _find_loopback_pods(request),
             collect_spiffe(request, PROBE_TIMEOUT),
@@ -116,14 +107,9 @@ async def check(request: ApiRequest) -> dict[str, object]:
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
         proxies = await _find_outdated_proxies(request) if facts.has_leader else ProxyFacts()
         policy_findings = await diagnose_policies(request, PROBE_TIMEOUT) if facts.has_leader else []
-    services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
     facts = hide_members(facts, authz.node_read)._replace(
-        snapshot_agents=[
-            row._replace(is_expected=row.service in (DEFAULT_SERVICE, *services) or row.node == facts.node)
-            for row in snapshot_agents
-        ],
-        sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
-        backup_age=backup_age,
+        backups=backups._replace(are_expected=backups.are_expected and facts.has_leader),
+        missing_segments=backups.status.missing_segments or (),
         restricts_proxy_code=restricts_proxy_code,
         loopback=loopback,
         spiffe=spiffe,
@@ -339,45 +325,6 @@ async def _find_leader(agent: AgentContext, may_name: bool) -> str | None:
     except RpcError as error:
         return agent.explain_unavailability(may_name) if isinstance(error, ClusterUnavailable) else error.text
     return "" if leader else agent.explain_unavailability(may_name)
-
-
-async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
-    """Return the snapshot agents that the caller may see, whatever their service; none if no server responds."""
-    datacenter, namespaces = request.agent.config.datacenter, request.agent.namespaces
-    agents = []
-    with contextlib.suppress(RpcError, TimeoutError):
-        async with asyncio.timeout(PROBE_TIMEOUT):
-            selection = ChecksInStateRequest(
-                datacenter=datacenter,
-                allow_stale=True,
-                state="any",
-                filter=f'Name == "{ALIVE_CHECK}"',
-                namespace=namespaces.every,
-            )
-            checks = (await request.call("Health.ChecksInState", selection)).health_checks
-            for name, namespace in {(row.service_name, row.namespace) for row in checks or () if row.service_name}:
-                args = ServiceSpecificRequest(
-                    datacenter=datacenter, allow_stale=True, service_name=name, namespace=namespaces.named(namespace)
-                )
-                found = read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
-                agents += [row._replace(service=qualified(row.service, namespace)) for row in found]
-    return agents
-
-
-async def _find_backup_age(request: ApiRequest) -> BackupAge | None:
-    """Return the age of the scheduled snapshots; None without any, or if the caller may not read their lock."""
-    with contextlib.suppress(RpcError, TimeoutError):
-        async with asyncio.timeout(PROBE_TIMEOUT):
-            agent = request.agent
-            args = KeyRequest(
-                datacenter=agent.config.datacenter,
-                allow_stale=True,
-                key=DEFAULT_LOCK_KEY,
-                namespace=agent.namespaces.named(""),
-            )
-            for entry in (await request.call("KVS.Get", args)).entries or ():
-                return read_age(entry.value or b"", time.time())
-    return None
 
 
 async def _find_loopback_pods(request: ApiRequest) -> LoopbackFacts:

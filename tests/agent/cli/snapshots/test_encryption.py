@@ -1,5 +1,7 @@
 """Encrypted snapshot files."""
 
+import errno
+import io
 import os
 
 import pytest
@@ -7,7 +9,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.errors import CommandError
-from agent.cli.snapshots.encryption import create_identity, parse_recipients
+from agent.cli.snapshots.encryption import create_identity, encrypt, parse_recipients
 from agent.cli.snapshots.files import encrypted_for, open_snapshot
 
 CONTENT = os.urandom(200_000)
@@ -23,7 +25,7 @@ def create_ssh_identity():
 
 
 def save(path, *public_keys):
-    with path.open("wb") as file, encrypted_for(parse_recipients(public_keys), file, path.parent) as plain:
+    with path.open("w+b") as file, encrypted_for(parse_recipients(public_keys), file, path.parent) as plain:
         plain.write(CONTENT)
     return path
 
@@ -67,3 +69,45 @@ def test_a_full_disk_fails_the_encryption(tmp_path):
     recipients = parse_recipients([create_identity()[1]])
     with pytest.raises(OSError), open("/dev/full", "wb") as file, encrypted_for(recipients, file, tmp_path) as plain:
         plain.write(CONTENT)
+
+
+@pytest.mark.parametrize("size", [0, 1, 65535, 65536, 65537, 131072])
+def test_a_write_that_fails_or_is_lost_at_the_very_end_is_noticed(tmp_path, size):
+    recipients = parse_recipients([create_identity()[1], create_ssh_identity()[1]])
+
+    def encrypt_with(lose):
+        with (tmp_path / "a").open("w+b") as file:
+            encrypt(io.BytesIO(CONTENT[:size]), file, recipients, lambda data: file.write(lose(file.tell(), data)))
+            return file.tell()
+
+    def fail(position, data):
+        if position + len(data) > size:
+            raise OSError(errno.ENOSPC, "full")
+        return data
+
+    assert encrypt_with(lambda position, data: data) > size
+    with pytest.raises(OSError, match="full"):
+        encrypt_with(fail)
+    with pytest.raises(OSError, match="and not"):
+        encrypt_with(lambda position, data: data[: max(0, size + 100 - position)])
+
+
+def test_a_value_may_be_a_file_of_recipients(tmp_path):
+    pairs = [create_ssh_identity(), create_ssh_identity(), create_identity()]
+    path = save(tmp_path / "a.snap", "# The team\r\n" + "\r\n".join(public for _, public in pairs))
+    assert all(read(path, private) == CONTENT for private, _ in pairs)
+    for text in (
+        " ".join(public.strip() for _, public in pairs[:2]),
+        " ".join(public.strip() for _, public in pairs[1:]),
+    ):
+        with pytest.raises(CommandError, match="several keys on one line"):
+            parse_recipients([text])
+    for text, problem in (("", "has no key"), ("# nobody", "has no key"), (f"{pairs[2][1]}\nbob", "key 2 of 2")):
+        with pytest.raises(CommandError, match=problem):
+            parse_recipients([text])
+
+
+def test_a_snapshot_in_place_of_the_key_is_not_read(tmp_path):
+    path = save(tmp_path / "a.snap", create_identity()[1])
+    with pytest.raises(CommandError, match="too large"):
+        read(path, "#" * (2 << 20))

@@ -121,7 +121,7 @@ def test_hosts_datacenters_and_peers_change_over_at_the_promotion_and_stay(tmp_p
 
 def test_an_invitation_moves_a_host_to_a_copy_and_back(tmp_path):
     with Network() as network:
-        old, client, new, second = (Machine(network, name, tmp_path) for name in "abcd")
+        old, client, new, second, third = (Machine(network, name, tmp_path) for name in "abcde")
         old.write(".config/lictor/agent.d/zones.hcl", 'segments = [{ name = "alpha", port = 8303 }]')
         old.type("lictor cluster init")
         client.type(f"lictor cluster join {invite(old, '-segment=alpha')}")
@@ -132,16 +132,16 @@ def test_an_invitation_moves_a_host_to_a_copy_and_back(tmp_path):
         assert "is unknown" in client.refused(for_clients[:-32] + "0" * 32)
         token = client.token
         assert "belongs to the copy" in client.type(for_clients) and client.token == token
-        second.type(for_servers)
+        second.type(for_servers), third.type(for_servers)
         second.until("lictor members -segment=alpha", "b ")
 
         # A server of the copy loses its data.
         second.power_off()
         shutil.rmtree(second.home / ".local/state/lictor")
         second.type("lictor cluster start")
-        new.until("lictor operator raft list-peers", "follower")
+        second.until("lictor check", "this is the copy")
 
-        new.power_off(), second.power_off()
+        new.power_off(), second.power_off(), third.power_off()
         old.type("lictor cluster start")
         assert "belongs to the original" in client.type(f"lictor cluster join {invite(old)}")
         assert list_alive(old) == ["a", "b"]
