@@ -517,7 +517,7 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "remember_servers": (
         False,
-        "lictor only: stores the servers' addresses in `data_dir`, and adds them to `retry_join` at the next start.",
+        "lictor only: stores the servers' addresses in `data_dir`, and joins them as it does `retry_join`.",
     ),
     "retry_join": (
         [],

@@ -87,6 +87,8 @@ async def _write_tombstones(context: Context, node: str) -> None:
 
 def _find_forgotten_member(context: Context, node: str) -> list[str]:
     """Return the ID of a node if Raft has it, although the pool does not: all servers have restarted without it."""
+    if context.find_in_pools(node):
+        return []
     row, in_pool = context.fsm.store.catalog.node(node), {member.id for member in context.server_members()}
     return [server.id for server in context.raft.servers if row and server.id == row.id and server.id not in in_pool]
 

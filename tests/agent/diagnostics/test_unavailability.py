@@ -30,8 +30,13 @@ from tests.agent.diagnostics.members import CLIENT, server
         ),
         (
             ClusterView([server(1, 0)]),
-            "no server may bootstrap a cluster: start the first one with -bootstrap-expect=1, or join an existing "
-            "cluster",
+            "no server leads, and none may bootstrap a cluster. If there has been one, `lictor check` on a server "
+            "names those that are missing. Only for a new cluster, start its first server with -bootstrap-expect=1",
+        ),
+        (
+            ClusterView([server(1, 0)], raft_voters=["10.0.0.1:8300", "10.0.0.2:8300", "10.0.0.3:8300"]),
+            "2 of 3 servers are not responding (10.0.0.2:8300, 10.0.0.3:8300): start them again with their data, or "
+            "repair the network to them",
         ),
         (
             ClusterView([server(1)], name_conflict="10.0.0.2:8301"),

@@ -8,6 +8,7 @@ from agent.config.load import read_files
 from agent.security import server_certificate
 from agent.security.server_certificate import DAY, is_current, issue_server_certificate, renew_server_certificate
 from mesh.identity.agent_ca import create_authority
+from model.generations import KnownGenerations
 
 
 def test_a_running_server_replaces_its_certificate_after_half_a_year(tmp_path, monkeypatch):
@@ -27,7 +28,7 @@ def test_a_running_server_replaces_its_certificate_after_half_a_year(tmp_path, m
 
     async def renew():
         renewed = asyncio.Event()
-        task = asyncio.create_task(renew_server_certificate(lambda: config, renewed.set))
+        task = asyncio.create_task(renew_server_certificate(lambda: config, KnownGenerations(), renewed.set))
         await renewed.wait()
         task.cancel()
 

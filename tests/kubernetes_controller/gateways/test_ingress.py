@@ -229,6 +229,10 @@ def test_migrate_check_lists_only_what_would_change() -> None:
     ours, theirs = ingress("one", "- Prefix / a", ingressClassName="istio"), ingress("two", ingressClassName="nginx")
     review = review_objects([service, ours, annotated(theirs, LOGIN)])
     assert review.flags == ["-replace=istio"]
-    assert {(item.level, item.subject) for item in review.findings} == {(DIFFERS, "Ingress shop/one")}
+    assert {(item.level, item.subject) for item in review.findings} == {
+        (DIFFERS, "Ingress shop/one"),
+        (DIFFERS, "Ingresses"),
+    }
+    assert any(re.fullmatch("1 not checked, .*: shop/two", item.text) for item in review.findings)
     findings = review_objects([service, annotated(ours, LOGIN)]).findings
     assert ["auth-url" in item.text for item in findings if item.level == MUST] == [True]

@@ -135,6 +135,8 @@ ELSEWHERE = {
         ("Cluster.Invite", "Cluster.Revoke", "Cluster.RecordRemoval", "Cluster.Join", "Cluster.SidecarToken"),
         "reads and writes one at a time",
     ),
+    "Cluster.Promote": "one at a time: a repeated promotion changes nothing",
+    "Cluster.SetBackup": "replaces what one host has told",
     "ConnectCA.ConfigurationSet": "below: one root after the other",
     "FederationState.Apply": "replaces what one datacenter has told",
     "Peering.GenerateToken": "one at a time: an earlier token of the same name is void",

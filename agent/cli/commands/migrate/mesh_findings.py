@@ -9,11 +9,13 @@ import msgspec
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from agent.cli.commands.migrate.resource_findings import Workload, check_resources
 from agent.cli.commands.migrate.undeclared_ports import check_protocols
+from agent.diagnostics.findings import shorten
 from kubernetes_controller.annotation_names import PREFIX, STATUS
-from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import compile_offline
+from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS, group_by_class
 from kubernetes_controller.other_meshes import switches, takeover
 from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.injection import (
@@ -92,6 +94,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     meshed = {workload.namespace.name for workload in workloads}
     for item, about in valid:
         findings += _check_network(item, about, meshed)
+    findings += _check_ingress_classes(valid)
     findings += check_resources(valid, workloads)
     findings += check_protocols(valid, meshed, switches.LINKERD in meshes)
     findings += _check_linkerd_http(workloads)
@@ -237,6 +240,21 @@ def _check_network(item: _Object, about: Metadata, meshed: set[str]) -> Iterator
         yield Finding(DIFFERS, subject, "is not run: lictor's proxies apply routes and policies themselves")
     elif _is_gateway_of_istio(item):
         yield Finding(DIFFERS, subject, _IS_RUN)
+
+
+def _check_ingress_classes(objects: Sequence[tuple[_Object, Metadata]]) -> Iterator[Finding]:
+    """Name the Ingresses that lictor would not serve, since nothing else is said about them."""
+    resources = [
+        Resource(about, api_version=str(item["apiVersion"]), kind=item["kind"], spec=item["spec"])
+        for item, about in objects
+        if item.get("kind") in (INGRESS, INGRESS_CLASS) and isinstance(item.get("spec"), dict)
+    ]
+    served = {item.metadata.key for _, _, members in group_by_class(resources, [switches.ISTIO]) for item in members}
+    skipped = [item.metadata for item in resources if item.kind == INGRESS and item.metadata.key not in served]
+    if skipped:
+        names = shorten([f"{about.namespace or 'default'}/{about.name}" for about in skipped])
+        text = f"{len(skipped)} not checked, because another controller keeps serving their class: {names}"
+        yield Finding(DIFFERS, "Ingresses", text, "To move them, check them together with lictor's IngressClass.")
 
 
 def _is_gateway_of_istio(item: _Object) -> bool:

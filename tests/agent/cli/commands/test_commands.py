@@ -13,6 +13,7 @@ ELSEWHERE = {
     "config apply": "tests/agent/cli/commands/config/test_apply.py",
     **{name: "tests/system/cluster/security/test_invitations.py" for name in COMMANDS if name.startswith("cluster ")},
     **dict.fromkeys(("cluster backup", "cluster operator"), "tests/system/cluster/security/test_second_day.py"),
+    "cluster promote": "tests/system/cluster/security/test_generations.py",
     "ui": "tests/system/ui/test_access.py",
     "connect drain": "tests/system/mesh/live/test_failing_instances.py",
     "connect grpc": "tests/system/mesh/proxyless/test_command.py",

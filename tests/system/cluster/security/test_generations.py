@@ -108,7 +108,8 @@ def test_hosts_datacenters_and_peers_change_over_at_the_promotion_and_stay(tmp_p
             machine.until(f"lictor kv get -datacenter=dc1 -token={new.token} who", "new")
             reads = f"for n in 1 2 3 4 5; do lictor kv get -stale -datacenter=dc1 -token={new.token} who; done"
             assert machine.type(reads).split() == ["new"] * 5
-        assert old.type("lictor kv get who").strip() == "old" and list_alive(old) == ["old"]
+        assert old.type("lictor kv get who").strip() == "old"
+        until(lambda: list_alive(old) == ["old"], 90)  # Its catalog has the host without gossip as alive.
 
         # The promotion was a mistake.
         new.reinstall()

@@ -134,7 +134,7 @@ def test_the_guides_work_one_after_the_other_on_one_cluster(tmp_path):
         assert host4.type("dig +short @127.0.0.1 -p 8600 api.service.consul").strip() == host4.host.address
         host4.type("lictor services register -name=report")
         assert len(json.loads(host1.type("lictor cluster invitations -format=json"))) == 2
-        host1.type(f"lictor cluster backup {tmp_path}/new-backups")
+        assert len(list(snapshot.parent.glob("*.snap*"))) == 2
         host1.type("lictor cluster stop && lictor cluster start")
         host1.until("lictor check", "No problems found")
         assert hosts.untyped == set()
@@ -206,6 +206,6 @@ def back_up(hosts, folder):
 
     hosts.type("Back up", fill_in)
     hosts["host1"].until("lictor check", "consul-snapshot saves them on host1")
-    [snapshot] = (folder / "backups").iterdir()
+    [snapshot] = (folder / "backups").glob("*.snap*")
     assert snapshot.read_bytes().startswith(b"age-encryption.org/v1")
     return snapshot, (hosts["host1"].home / "backup.key").read_text()
