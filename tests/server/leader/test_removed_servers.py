@@ -14,8 +14,8 @@ from tests.server.endpoints.acl_server import ROOT, acl_server
 OLD_ID, NEW_ID = (f"{letter}0000000-0000-0000-0000-000000000000" for letter in "ab")
 
 
-def member(node_id, name="two", status=Status.ALIVE):
-    return Member(name, "10.0.0.2", 8301, server_tags(node_id, "dc1", "1.16.4", 8300, 0, False, 0), status)
+def member(node_id, name="two", status=Status.ALIVE, address="10.0.0.2"):
+    return Member(name, address, 8301, server_tags(node_id, "dc1", "1.16.4", 8300, 0, False, 0), status)
 
 
 async def remove(server, is_in_pool=True):
@@ -74,3 +74,12 @@ async def test_a_renamed_server_outlasts_its_former_name_unless_that_was_removed
         await remove(server)
     await Reconciler(server, server.raft).reconcile_member(member(OLD_ID, status=Status.LEFT))
     assert any(item.id == OLD_ID for item in server.raft.servers) != is_removed
+
+
+async def test_a_server_that_takes_a_name_at_another_address_leaves_no_voter():
+    server = await acl_server()
+    assert await joins(server, OLD_ID)
+    await Reconciler(server, server.raft).reconcile_member(member(OLD_ID, status=Status.FAILED))
+    server.raft.id = NEW_ID
+    await Reconciler(server, server.raft).reconcile_member(member(NEW_ID, address="10.0.0.3"))
+    assert {item.id for item in server.raft.servers} & {OLD_ID, NEW_ID} == {NEW_ID}

@@ -1,10 +1,12 @@
 """The agent's process and its host: signals during the start, the log's reader, and what scripts inherit."""
 
+import contextlib
 import fcntl
 import json
 import os
 import resource
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -12,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from eventloop import launcher
-from tests.support.process import Agent
+from tests.support.process import Agent, free_ports
 
 
 @pytest.mark.usefixtures("imports_at_start")
@@ -41,6 +43,26 @@ def test_scripts_get_pipes_and_the_initial_limit_and_environment(tmp_path: Path)
     try:
         output = agent.until(lambda: agent.json("GET", "/v1/agent/checks")["c"]["Output"])
         assert output.split() == ["500", "unset", "0", "1", "2", "3"]  # `ls` opens the last one.
+    finally:
+        agent.stop()
+
+
+@pytest.mark.parametrize("port", ["grpc", "dns"])
+def test_connections_leave_the_agent_its_reserve_of_open_files(tmp_path: Path, port: str) -> None:
+    agent = Agent(tmp_path, ["-dev"], {"ports": {port: free_ports(1)[0]}})
+    agent.start(preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (120, 120)))
+    try:
+        agent.ready()
+        with contextlib.ExitStack() as connections:
+            for number in range(150):
+                address, source = ("127.0.0.1", agent.ports[port]), (f"127.0.0.{1 + number % 10}", 0)
+                with contextlib.suppress(ConnectionError):
+                    last = connections.enter_context(socket.create_connection(address, 10, source))
+            with contextlib.suppress(ConnectionError):
+                while last.recv(1000):
+                    pass
+            assert agent.process is not None and len(os.listdir(f"/proc/{agent.process.pid}/fd")) <= 100
+        agent.until(lambda: agent.json("GET", "/v1/status/leader"))
     finally:
         agent.stop()
 
