@@ -114,8 +114,7 @@ def test_hosts_datacenters_and_peers_change_over_at_the_promotion_and_stay(tmp_p
         # The promotion was a mistake.
         new.reinstall()
         old.type("lictor cluster promote -renew")
-        far.until("lictor members -wan -status=failed", "new.dc1", 90)
-        old.type(f"lictor join -wan {far.host.address}")
+        old.until(f"lictor join -wan {far.host.address}", "Successfully", 90)  # Once `new` has failed there.
         client.type(f"lictor cluster join {invite(old)}")
         for machine in (client, far):
             machine.until(f"lictor kv get -datacenter=dc1 -token={old.token} who", "old", 90)
