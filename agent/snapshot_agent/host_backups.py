@@ -7,7 +7,17 @@ import os
 from pathlib import Path
 
 from agent.cli.snapshots.encryption import list_public_keys
-from agent.cli.snapshots.marker import EXPECTED, HOST_FILE, NAME, STORES_FILE, compose_marker, read_marker, write_marker
+from agent.cli.snapshots.marker import (
+    EXPECTED,
+    HOST_FILE,
+    IDENTITY,
+    NAME,
+    STORES_FILE,
+    compose_marker,
+    identify_directory,
+    read_marker,
+    write_marker,
+)
 from agent.snapshot_agent.settings import Settings
 from agent.snapshot_agent.storage import DirectoryStore, SnapshotStore, snapshot_ids
 from eventloop.backoff import Backoff
@@ -28,7 +38,7 @@ class HostBackups:
 
     def __init__(self, config_dir: Path, settings: Settings, stores: list[SnapshotStore], api: ApiClient) -> None:
         """Raises OSError."""
-        self._marker_file = config_dir / EXPECTED
+        self._marker_file, self._identity_file = config_dir / EXPECTED, config_dir / IDENTITY
         self._settings = settings
         self._stores = stores
         self._api = api
@@ -36,6 +46,7 @@ class HostBackups:
         self._directory = None if has_own_file else next((s for s in stores if isinstance(s, DirectoryStore)), None)
         if self._directory is not None:
             self._directory.marker = read_marker(self._marker_file)
+            self._directory.identity = read_marker(self._identity_file)
 
     def publish(self, is_proven: bool) -> None:
         """Store the settings in the cluster, and so in its snapshots. Raises ApiError."""
@@ -73,6 +84,8 @@ class HostBackups:
             if snapshot_ids(os.listdir(store.name)) and read_marker(Path(store.name, NAME)) in ("", marker):
                 write_marker(Path(store.name, NAME), marker)
                 make_directory(self._marker_file.parent, 0o700)
+                store.identity = identify_directory(Path(store.name))
+                write_marker(self._identity_file, store.identity)
                 write_marker(self._marker_file, marker)
                 store.marker = marker
 

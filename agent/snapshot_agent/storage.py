@@ -109,8 +109,8 @@ class DirectoryStore:
 
     def __init__(self, path: str) -> None:
         self.name = path
-        self.marker = ""
-        """If set, the directory is used only while it has this one."""
+        self.marker = self.identity = ""
+        """If set, the directory is used only while `require_marker` accepts it with these."""
         self._directory = Path(path)
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
@@ -140,7 +140,7 @@ class DirectoryStore:
 
     def _require_marker(self) -> None:
         if self.marker:
-            require_marker(self._directory, self.marker)
+            require_marker(self._directory, self.marker, self.identity)
 
     def delete(self, name: str) -> None:
         """Delete a file."""

@@ -116,6 +116,7 @@ def _set_up(agent: LocalAgent, api: ApiClient, records: BackupRecords, choices: 
         undo.callback(records.roll_back, node)
         if directory is not None and records.marker:
             files[str(marker.EXPECTED)] = records.marker.encode()
+            files[str(marker.IDENTITY)] = marker.identify_directory(directory).encode()
             if previous := marker.read_marker(directory / marker.NAME):
                 undo.callback(marker.write_marker, directory / marker.NAME, previous)
             marker.write_marker(directory / marker.NAME, records.marker)

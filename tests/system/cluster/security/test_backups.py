@@ -30,6 +30,8 @@ def test_snapshots_do_not_go_to_a_bare_mount_point(tmp_path, release):
         host.type("lictor cluster start")
         host.until("lictor check", "saves them on a")
         until(lambda: str(disk) in host.get("/v1/cluster/status"))
+        host.type(f"find {disk} -type f ! -name '*.partial' -delete")
+        until(lambda: list_snapshots(disk) and (disk / ".lictor-backups").exists())
 
         host.type("lictor cluster stop")
         disk.rename(tmp_path / "unmounted"), disk.mkdir()
