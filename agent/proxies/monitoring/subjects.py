@@ -6,6 +6,7 @@ its CAs, which it presents whenever it reconnects.
 
 import base64
 import hashlib
+import json
 import zlib
 from enum import StrEnum
 
@@ -63,7 +64,7 @@ class DataPlane(msgspec.Struct, frozen=True):
 
 def identify_client(token: str, *names: str) -> str:
     """Return what recognizes a data plane by its token and by what it calls itself, without containing the token."""
-    return hashlib.sha256(msgspec.json.encode((token, names))).hexdigest()[:32]
+    return hashlib.sha256(json.dumps((token, names)).encode()).hexdigest()[:32]
 
 
 def issue_ticket(subject: Subject, client: str, key: bytes | None) -> str:
