@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.support.netns import Network
 from tests.support.prometheus import Prometheus
 from tests.support.tools import need_program
+from tests.support.waiting import until
 from tests.system.cluster.security.machines import Machine
 
 CONFIG, DATA = ".config/lictor/agent.d", ".local/state/lictor"
@@ -73,6 +74,9 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             host4.type("nohup lictor connect envoy -sidecar-for api >api.log 2>&1 &")
             host1.type("lictor services register -name=web -upstream=api:9191 && lictor intention create web api")
             host1.type("nohup lictor connect envoy -sidecar-for web >web.log 2>&1 &")
+            # A call that fails during the start would raise an alert for five minutes.
+            until(lambda: json.loads(host1.get("/v1/health/connect/api?passing")), 120)
+            host1.type("lictor connect status -wait -timeout=100s")
             host1.until("curl -si -m 2 127.0.0.1:9191", "404")
 
             def call(path):
