@@ -117,12 +117,16 @@ class CertificateAuthority:
 
     def _provider(self, config: CAConfiguration) -> Provider:
         """Return the provider of a configuration, cached until that changes. Raises RpcError."""
-        if config.provider != BUILTIN and self.is_copy():  # It would replace the original's issuer with its own.
-            raise RpcError(f"a restored copy does not use the CA in {config.provider} until `{PROMOTE}` is run")
+        self._require_usable(config)
         key = config.cluster_id, config.provider, config.config
         if self._current_provider is None or self._current_provider[0] != key:
             return self._use_provider(config, make_provider(config, self._state, self._apply))
         return self._current_provider[1]
+
+    def _require_usable(self, config: CAConfiguration) -> None:
+        """Raise RpcError in a copy, which would replace its original's issuer in a provider's service."""
+        if config.provider != BUILTIN and self.is_copy():
+            raise RpcError(f"a restored copy does not use the CA in {config.provider} until `{PROMOTE}` is run")
 
     def _use_provider(self, config: CAConfiguration, provider: Provider) -> Provider:
         self._current_provider = (config.cluster_id, config.provider, config.config), provider
@@ -246,6 +250,7 @@ class CertificateAuthority:
             old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
                 raise RpcError(f'could not initialize provider: unknown CA provider "{new_config.provider}"')
+            self._require_usable(new_config)
             try:
                 config = msgspec.structs.replace(
                     new_config,

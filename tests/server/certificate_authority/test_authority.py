@@ -11,6 +11,7 @@ from cryptography.x509 import DNSName, SubjectAlternativeName
 from mesh.identity import certificates
 from mesh.naming import ServerIdentity, ServiceIdentity
 from model.commands import CommandType, encode_command
+from model.errors import RpcError
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from server.certificate_authority import authority as module
 from server.certificate_authority.authority import CertificateAuthority
@@ -125,3 +126,25 @@ async def test_a_server_certificate_has_only_the_peering_name() -> None:
     request = certificates.create_request(certificates.generate_key(), ServerIdentity(ca.trust_domain, "dc1"), names)
     issued = certificates.load_certificate((await ca.sign(request, lambda _: None)).cert_pem)
     assert issued.extensions.get_extension_for_class(SubjectAlternativeName).value.get_values_for_type(DNSName) == [own]
+
+
+async def test_a_copy_leaves_its_originals_vault_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    server, used = FakeServer(), []
+    ca = authority(server)
+    await ca.initialize()
+    table = server.store.connect_ca
+    table.configs.put(CAConfiguration(cluster_id=table.config.cluster_id, provider="vault", config={}))
+
+    def make_provider(config: CAConfiguration, *_: Any) -> None:
+        used.append(config.provider)
+        raise RpcError("Vault is down")
+
+    monkeypatch.setattr(module, "make_provider", make_provider)
+    ca.is_copy = lambda: True
+    for attempt in (ca.maintain, lambda: leaf(ca), lambda: ca.configure(table.config)):
+        with pytest.raises(RpcError, match="lictor cluster promote"):
+            await attempt()
+    assert used == []
+    ca.is_copy = lambda: False
+    with pytest.raises(RpcError, match="Vault is down"):
+        await ca.maintain()
