@@ -6,7 +6,7 @@ import math
 import random
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -49,7 +49,14 @@ from agent.proxies.xds_server import XdsServer
 from agent.remote_exec import RemoteExec
 from agent.security.access import TokenAccess, server_acl_settings
 from agent.security.auto_config import AutoConfigResult, StoredAutoConfig
-from agent.security.auto_encrypt import AgentCertificate, TlsManager, find_rpc_address, request_first_certificate
+from agent.security.auto_encrypt import (
+    AgentCertificate,
+    TlsManager,
+    find_rpc_address,
+    read_roots_anonymously,
+    request_first_certificate,
+)
+from agent.security.expiries import AgentExpiries
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.login_codes import LoginCodes
 from agent.security.server_certificate import store_server_certificate
@@ -62,6 +69,7 @@ from agent.services.proxy_tokens import ProxyTokens
 from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
 from agent.telemetry.driver import TelemetryDriver
+from agent.telemetry.expiries import update_expiry_gauges
 from agent.traffic.collector import TrafficCollector
 from agent.traffic.envoy_reports import EnvoyReports
 from agent.watches.runner import WatchRunner
@@ -81,6 +89,7 @@ from model.metrics import Metrics
 from model.namespaces import Stored
 from model.scoped_ids import ScopedID
 from model.structs.catalog import Node
+from model.structs.connect import IndexedCARoots
 from model.structs.proxy_status import REPORT_QUERY
 from rpc.addresses import has_ipv6
 from rpc.grpc.server import Method, coroutine
@@ -174,6 +183,7 @@ class Agent:
             if config.central_config
             else None
         )
+        self.expiries = AgentExpiries(lambda: self.config, self.security, tokens, self.delegate)
         self.leafs = LeafCertificates(self.delegate, config.datacenter, resolve_token=self.access.authorizer)
         # Proxies of other nodes are authorized where they are served, so servers need no token of their own here.
         registry_caller = (
@@ -256,6 +266,7 @@ class Agent:
 
     def _update_gauges(self, metrics: Metrics) -> None:
         update_agent_gauges(self.local, self.cache, self.delegate.gossip, self.security.rules, metrics)
+        update_expiry_gauges(self.expiries.list_all(), metrics)
         if self.data.path is not None:
             update_disk_gauges(self.data.path, metrics)
         if self.server_role is not None:
@@ -276,13 +287,19 @@ class Agent:
             if problem := await self.reload():
                 log.error("cannot apply the new settings of auto_config: %s", problem)
 
+        def read_roots() -> Awaitable[IndexedCARoots]:
+            return read_roots_anonymously(self.config, dialer, known_servers)
+
         if auto_config is not None:
             store = StoredAutoConfig(lambda: self.config, self.data.path, auto_config, known_servers, apply_settings)
-            return AgentCertificate(config, store.get_certificate, self.tls_manager.update, store.store_certificate)
+            return AgentCertificate(
+                config, store.get_certificate, self.tls_manager.update, store.store_certificate, read_roots=read_roots
+            )
         return AgentCertificate(
             config,
             lambda: request_first_certificate(self.config, dialer, lambda: tokens.agent, known_servers),
             self.tls_manager.update,
+            read_roots=read_roots,
         )
 
     def _create_access(self) -> TokenAccess:

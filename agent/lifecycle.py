@@ -297,6 +297,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     tasks.keep("expiring unused cache entries", lambda: expire_periodically(agent))
     tasks.keep("rechecking the tokens of Envoys", agent.xds_server.recheck_tokens_forever)
     tasks.keep("checking whether proxies are up to date", agent.proxy_monitor.run)
+    tasks.keep("reading when certificates and tokens expire", agent.expiries.run)
     tasks.keep("reporting the status of proxies", agent.status_reporter.run)
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))

@@ -1,24 +1,31 @@
 """The gauges that only a server has."""
 
 import heapq
+import itertools
 import math
 import time
 from collections import Counter
 
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY, read_age
+from agent.telemetry.expiries import update_expiry_gauges
 from gossip.core import Status
-from model.kinds import EntryKind
+from model.kinds import CRITICAL, MAINTENANCE, SERF_HEALTH, EntryKind
 from model.metrics import Metrics
 from model.namespaces import ANY_NAMESPACE, DEFAULT_PARTITION, Stored, spelled
+from model.structs.catalog import HealthCheck
+from model.structs.peering import ACTIVE, ESTABLISHING
 from model.structs.proxy_status import SyncState
 from server.autopilot.rules import failure_tolerance
 from server.certificate_authority.roots import find_issuer
+from server.expiries import list_expiries
 from server.server import Server
 from server.spiffe.rows import diagnose_bundle, list_trust_domains
 from server.state.store import Store
 
 MAX_NAMESPACE_LABELS = 200
 """The namespaces that get a series of their own in each gauge; every series costs time at each export."""
+MAX_UNHEALTHY = 200
+"""The most failed nodes, and the most critical instances, that get a series."""
 
 
 def update_server_gauges(server: Server, metrics: Metrics) -> None:
@@ -53,6 +60,8 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     """Set the gauges that only the leader reports."""
     store = server.fsm.store
     _update_peering_gauges(server, metrics)
+    _update_health_gauges(store, metrics)
+    update_expiry_gauges(list_expiries(store), metrics)
     for state in SyncState:
         metrics.set_gauge("mesh.proxies", float(server.proxy_statuses.counts.get(state, 0)), state=state.value)
     metrics.set_gauge("mesh.proxies_admitting_denied", float(server.proxy_statuses.admitting_denied))
@@ -71,6 +80,24 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
             begin, end = issuer.not_valid_before_utc.timestamp(), issuer.not_valid_after_utc.timestamp()
         metrics.set_gauge("mesh.active-signing-ca.expiry", float(round(end - time.time())))
         metrics.set_gauge("mesh.active-signing-ca.lifetime", end - begin)
+
+
+def _update_health_gauges(store: Store, metrics: Metrics) -> None:
+    """Set the gauges of failed nodes and critical services. The catalog also has hosts that cannot be scraped."""
+    failed = [check.node for check in store.catalog.own_checks_in_state(CRITICAL) if check.check_id == SERF_HEALTH]
+    for node in failed[:MAX_UNHEALTHY]:
+        metrics.set_gauge("catalog.node_failed", 1.0, node=node)
+    critical = Counter(
+        (check.service_name, spelled(check.namespace), check.node)
+        for part in (store.catalog, *store.catalog.others.values())
+        for check in itertools.islice(filter(_is_of_service, part.own_checks_in_state(CRITICAL)), MAX_UNHEALTHY)
+    )
+    for (service, namespace, node), count in itertools.islice(critical.items(), MAX_UNHEALTHY):
+        metrics.set_gauge("catalog.checks_critical", float(count), service=service, namespace=namespace, node=node)
+
+
+def _is_of_service(check: HealthCheck) -> bool:
+    return bool(check.service_name) and check.type != MAINTENANCE
 
 
 def update_state_gauges(store: Store, datacenter: str, metrics: Metrics) -> None:
@@ -119,4 +146,6 @@ def _update_peering_gauges(server: Server, metrics: Metrics) -> None:
         labels = {"peer_id": peering.id, "peer_name": peering.name}
         exported = len(status.exported_services or ()) if status is not None else 0
         metrics.set_gauge("peering.exported_services", float(exported), **labels)
+        is_down = peering.state in (ACTIVE, ESTABLISHING) and peering.id not in server.peer_streams
+        metrics.set_gauge("peering.disconnected", float(is_down), **labels)
         metrics.set_gauge("peering.healthy", float(peering.id in server.peer_streams), **labels)

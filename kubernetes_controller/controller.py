@@ -36,7 +36,7 @@ from kubernetes_controller.pods.access_control import allow_logins, extend_anony
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import NATIVE_SIDECARS
 from kubernetes_controller.pods.transparency import can_default_to_transparent
-from kubernetes_controller.secrets import ensure_secret
+from kubernetes_controller.secrets import CA, CA_KEY, ensure_secret
 from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.proxy_events import ProxyEvents
 from kubernetes_controller.services.startup_monitor import StartupMonitor
@@ -44,8 +44,6 @@ from kubernetes_controller.services.sync import ServiceSync
 from kubernetes_controller.settings import ControllerSettings
 from kubernetes_controller.switch_monitor import SwitchMonitor
 from kubernetes_controller.webhook import (
-    AUTHORITY,
-    KEY,
     WebhookServer,
     generate_authority,
     publish_authority,
@@ -107,7 +105,7 @@ async def _read_secret(api: KubernetesApi, cluster: AsyncApiClient, informers: I
             MIRRORING_BY_DEFAULT: str(may_mirror).lower(),
         }
 
-    return await ensure_secret(api, api.access.namespace, NAME, begin_installation, KEY)
+    return await ensure_secret(api, api.access.namespace, NAME, begin_installation, CA_KEY)
 
 
 async def _complete_settings(
@@ -131,7 +129,7 @@ async def _serve(context: ControllerContext, secret: Mapping[str, str]) -> None:
     owners = owned_by(context.informers.accounts.get((context.home, NAME)))
     elector = LeaderElector(context.api, context.home, NAME, identity, owners)
     planner, webhook = Planner(context, NAME, elector.find_leader), WebhookServer(context)
-    publish = partial(publish_authority, context.api, NAME, secret[AUTHORITY])
+    publish = partial(publish_authority, context.api, NAME, secret[CA])
     context.reconciler.add_singleton("registering the webhooks", publish, resync=RESTORE_INTERVAL)
     try:
         host, port = context.settings.listen

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from kubernetes_controller.manifests.servers import HEADLESS_SERVICE
 from kubernetes_controller.manifests.values import DATA_PORT, SERVER, XDS_PORT
+from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 
-VALIDITY_DAYS = 3650
-CA, CA_KEY, GOSSIP, TOKEN = "ca.crt", "ca.key", "gossip", "token"
-"""Keys of the Secret that all servers share."""
+GOSSIP, TOKEN = "gossip", "token"
+"""Keys of the Secret that all servers share, besides those of the CA."""
 
 
 def generate_secrets() -> dict[str, str]:

@@ -26,6 +26,7 @@ from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.other_meshes.takeover import find_second_proxy
 from kubernetes_controller.peering.plan import PeeringError, parse_request
 from kubernetes_controller.pods.injection import Injection, admit, json_patch
+from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS, WEBHOOK_CA_NAME
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
@@ -38,8 +39,6 @@ MAX_REVIEW_BYTES = 4 << 20
 """Maximum bytes per request; an object is at most 1.5 MB, and may be included twice."""
 NAMESPACE_TIMEOUT = 2.0
 """Seconds after which the webhook uses its own copy of a namespace."""
-VALIDITY_DAYS = 3650
-AUTHORITY, KEY = "ca.crt", "ca.key"
 
 
 class AdmissionRequest(msgspec.Struct):
@@ -173,15 +172,15 @@ def _respond(request: AdmissionRequest, review: _Reviewer) -> web.Response:
 
 def generate_authority() -> dict[str, str]:
     """Generate the CA by which the API server verifies the webhooks, as the data of a Secret."""
-    pair = create_authority(time.time(), VALIDITY_DAYS, common_name="lictor webhook")
-    return {AUTHORITY: pair.certificate, KEY: pair.key}
+    pair = create_authority(time.time(), VALIDITY_DAYS, common_name=WEBHOOK_CA_NAME)
+    return {CA: pair.certificate, CA_KEY: pair.key}
 
 
 def webhook_context(stored: Mapping[str, str], namespace: str, service: str) -> ssl.SSLContext:
     """Return the TLS context of the webhooks at a Service, with a new certificate of the `stored` CA."""
     names = (f"{service}.{namespace}.svc", f"{service}.{namespace}")
     pair = issue_certificate(
-        CertificateAndKey(stored[AUTHORITY], stored[KEY]),
+        CertificateAndKey(stored[CA], stored[CA_KEY]),
         CertificateSpec("server", dns_names=names, days=VALIDITY_DAYS - 1),
         time.time(),
     )

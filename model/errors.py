@@ -277,6 +277,17 @@ class InvalidKeyDelay(KnownError):
     TEXT = "Delay: must be from 0s to 720h, and 0s with Revoke"
 
 
+class InvalidRevocationWait(KnownError):
+    TEXT = "Wait: must be from 0s to 72h"
+
+
+class RootNotGenerated(KnownError):
+    TEXT = (
+        "the root's key is your own, or in Vault: give `lictor connect ca set-config` a new PrivateKey or RootPKIPath, "
+        "and run `lictor connect ca revoke` if the old one must not stay trusted"
+    )
+
+
 class LockOut(KnownError):
     """A rate limit would leave the operator who sets it unable to work."""
 

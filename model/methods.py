@@ -146,6 +146,7 @@ from model.structs.config_rpc import (
 from model.structs.connect import (
     CAConfiguration,
     CARequest,
+    CARoot,
     CASignRequest,
     IndexedCARoots,
     IndexedJWTKeys,
@@ -250,6 +251,14 @@ from model.structs.traffic import (
     TrafficQuery,
     TrafficReply,
     TrafficReport,
+)
+from model.structs.trust import (
+    IndexedExpiries,
+    IndexedPeeringDeletions,
+    RevocationStatus,
+    RootProgress,
+    RootProgressRequest,
+    RootRotationRequest,
 )
 from model.structs.txn import TxnReadRequest, TxnReadResponse, TxnRequest, TxnResponse
 
@@ -373,7 +382,11 @@ METHODS: dict[str, Method] = {
         Method("ConnectCA.CreateJWTKey", JWTKeyRequest, Any),
         Method("ConnectCA.FederatedBundles", DCSpecificRequest, IndexedSpiffeBundles),
         Method("ConnectCA.JWTKeys", DCSpecificRequest, IndexedJWTKeys),
+        Method("ConnectCA.RevocationStatus", DCSpecificRequest, RevocationStatus, _PRIMARY),
+        Method("ConnectCA.Revoke", RootRotationRequest, RevocationStatus, _PRIMARY),
+        Method("ConnectCA.RootProgress", RootProgressRequest, RootProgress),
         Method("ConnectCA.Roots", DCSpecificRequest, IndexedCARoots),
+        Method("ConnectCA.Rotate", RootRotationRequest, CARoot, _PRIMARY),
         Method("ConnectCA.RotateJWTKey", JWTKeyRequest, JWTKeyStatus, _PRIMARY),
         Method("ConnectCA.Sign", CASignRequest, IssuedCert),
         Method("ConnectCA.SignIntermediate", CASignRequest, str),
@@ -397,6 +410,7 @@ METHODS: dict[str, Method] = {
         Method("Internal.AssignManualServiceVIPs", AssignVirtualIPsRequest, AssignVirtualIPsResponse),
         Method("Internal.CatalogOverview", DCSpecificRequest, CatalogSummary),
         Method("Internal.EventFire", EventFireRequest, EventFireResponse),
+        Method("Internal.Expiries", DCSpecificRequest, IndexedExpiries),
         Method("Internal.ExportedPeeredServices", DCSpecificRequest, IndexedExportedServiceList),
         Method("Internal.ExportedServices", DCSpecificRequest, IndexedExportedServices),
         Method("Internal.ExportedServicesForPeer", ServiceDumpRequest, IndexedServiceList),
@@ -456,6 +470,7 @@ METHODS: dict[str, Method] = {
         Method("Peering.ExchangeSecret", ExchangeSecretRequest, ExchangeSecretResponse),
         Method("Peering.GenerateToken", PeeringTokenRequest, PeeringTokenResponse),
         Method("Peering.List", PeeringQuery, IndexedPeerings),
+        Method("Peering.ListDeletions", DCSpecificRequest, IndexedPeeringDeletions),
         Method("Peering.Read", PeeringQuery, IndexedPeerings),
         Method("Peering.TrustBundles", PeeringQuery, IndexedTrustBundles),
         Method("PreparedQuery.Apply", PreparedQueryRequest, str),

@@ -56,7 +56,10 @@ _REQUESTS = METRICS.counter("rpc.request")
 _REQUEST_ERRORS = METRICS.counter("rpc.request_error")
 
 INSECURE_METHODS = frozenset(
-    {"AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "Cluster.Authority", "Cluster.HostStatus", "Cluster.Join"}
+    {
+        *("AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "ConnectCA.Roots"),
+        *("Cluster.Authority", "Cluster.HostStatus", "Cluster.Join"),
+    }
 )
 """The methods that need no certificate."""
 INSECURE_TIMEOUT = 30.0

@@ -207,6 +207,8 @@ These metrics report the seconds until certificates expire:
 
 | Certificate | Metric |
 |---|---|
+| [All that expires](certificates.md#what-expires) | `expiry.remaining`, by `kind` and `subject`; `expiry.notice` \
+is the threshold for an alert |
 | The mesh's root, and the certificate that signs those of services | `mesh.active-root-ca.expiry`, \
 `mesh.active-signing-ca.expiry`, from the leader |
 | The agent's own (`tls.internal_rpc.cert_file`, or the one from `auto_encrypt`) | `agent.tls.cert.expiry`, of \
@@ -218,6 +220,8 @@ cannot be renewed, with the reason |
 `backup.age` and `backup.interval`, from the leader, are the seconds since the last [scheduled snapshot](backup.md) \
 and between two of them.
 `agent.checks.critical` counts an agent's critical checks by `service` and `namespace`.
+The leader reports `catalog.checks_critical` by `node` too, and `catalog.node_failed`, each for up to 200; and \
+`peering.disconnected`.
 
 Gauges of the Go runtime show the closest equivalent in Python: `runtime.alloc_bytes` is resident memory, \
 `runtime.sys_bytes` mapped memory, `runtime.num_goroutines` the number of tasks.

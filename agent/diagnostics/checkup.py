@@ -13,8 +13,9 @@ from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.proxies import ProxyFacts, diagnose_proxies
-from agent.diagnostics.security import DAY, TLS_PROCEDURE, Certificate, LoopbackFacts, SecurityFacts
+from agent.diagnostics.security import TLS_PROCEDURE, LoopbackFacts, SecurityFacts
 from agent.diagnostics.spiffe import SpiffeFacts, diagnose_spiffe
+from agent.diagnostics.trust import TrustFacts, diagnose_trust
 from gossip.attached_members import has_gossip
 from gossip.consul import drop_former_names, find_without_namespaces, parse_server
 from gossip.core import Member, Status
@@ -22,6 +23,7 @@ from model.errors import NoLeader
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.generations import FIRST, PROMOTE, Generation
 from model.namespaces import split_namespace
+from model.structs.trust import DAY
 
 MAX_CLOCK_OFFSET = 10.0
 """Maximum clock skew between two hosts, in seconds: certificates are backdated by a minute."""
@@ -66,7 +68,7 @@ class Facts(NamedTuple):
     data_dir: str = ""
     free_disk: int | None = None
     disk_problem: str = ""
-    certificates: Sequence[Certificate] = ()
+    trust: TrustFacts = TrustFacts()
     idle_sidecars: Sequence[str] = ()
     refused_sidecars: Sequence[str] = ()
     """Those of the idle ones whose proxies keep connecting with tokens that are refused."""
@@ -143,7 +145,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_check_audit_log(facts),
         *security.diagnose_acls(facts.security, facts.node, facts.datacenter),
         *(_check_handshakes(facts) or security.diagnose_tls(facts.security, facts.is_server)),
-        *security.diagnose_certificates(facts.certificates, facts.now),
+        *diagnose_trust(facts.trust, facts.now),
         *(() if lacks_pool else security.diagnose_encryption(facts.security)),
         *_check_proxy_code(facts),
         *security.diagnose_loopback(facts.loopback, facts.has_leader),

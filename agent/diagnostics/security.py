@@ -1,18 +1,13 @@
-"""Diagnoses an agent's security: ACLs and its own tokens, TLS and its certificates, gossip encryption. Pure."""
+"""Diagnoses an agent's security: ACLs and its own tokens, TLS, gossip encryption. Pure."""
 
 import enum
-import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import KEY_PROCEDURE
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST
-from model.go.durations import SECOND, format_duration
 
-DAY = 86400.0
-RENEW_BEFORE = 30 * DAY
-"""Seconds before expiry at which a certificate loaded from a file must be replaced."""
 TLS_PROCEDURE = "docs/tls.md#turn-on-tls-in-a-running-cluster"
 AGENT_USER_DROP_INS = "/etc/systemd/system/lictor-envoy@*.service.d/00-agent-user.conf"
 """The files with which an upgrade of the Debian package lets sidecars keep the agent's user."""
@@ -48,17 +43,6 @@ class TlsFacts(NamedTuple):
     verify_outgoing: bool = False
     verify_server_hostname: bool = False
     missing_name: str = ""
-
-
-class Certificate(NamedTuple):
-    """A certificate: its file or purpose, and its validity (Unix times). An unreadable one has a `problem`."""
-
-    name: str
-    not_after: float
-    problem: str = ""
-    advice: str = "Replace the file, then `lictor reload`. `lictor tls cert create` creates one."
-    renew_before: float = RENEW_BEFORE
-    not_before: float = 0.0
 
 
 class SecurityFacts(NamedTuple):
@@ -201,30 +185,6 @@ def diagnose_tls(facts: SecurityFacts, is_server: bool) -> Iterator[Finding]:
     if not facts.is_dev:
         advice = f"Follow the order in {TLS_PROCEDURE}; another order cuts agents off."
         yield from (Finding(Result.WARNING, "TLS", text, advice) for text in gaps)
-
-
-def diagnose_certificates(certificates: Sequence[Certificate], now: float) -> Iterator[Finding]:
-    """Return a finding for each certificate that needs attention, or else one for all."""
-    problems = []
-    for name, not_after, problem, advice, renew_before, not_before in certificates:
-        if problem:
-            problems.append(Finding(Result.FAULT, "certificates", f"{name}: {problem}", advice))
-        elif now < not_before:
-            text = (
-                f"{name} is not yet valid, for another {format_duration(math.ceil(not_before - now) * SECOND)}: "
-                "this host's clock is behind, or the issuer's was ahead"
-            )
-            problems.append(Finding(Result.FAULT, "certificates", text, f"Check the clock first. {advice}"))
-        elif not_after < now:
-            problems.append(Finding(Result.FAULT, "certificates", f"{name} has expired", advice))
-        elif not_after - now < renew_before:
-            text = f"{name} expires in {(not_after - now) / DAY:.0f} days"
-            problems.append(Finding(Result.WARNING, "certificates", text, advice))
-    yield from problems
-    if certificates and not problems:
-        first = min(certificates, key=lambda certificate: certificate.not_after)
-        days = (first.not_after - now) / DAY
-        yield Finding(Result.OK, "certificates", f"the first to expire is {first.name}, in {days:.0f} days")
 
 
 def diagnose_encryption(facts: SecurityFacts) -> Iterator[Finding]:

@@ -13,6 +13,8 @@ _EQUIVALENTS = (
     ("/v1/cluster/sidecar-token/", "/v1/acl/token/"),
     ("/v1/cluster/removal/", "/v1/operator/raft/peer/"),
     ("/v1/config-documents", "/v1/config/"),
+    ("/v1/connect/ca/revocation", "/v1/connect/ca/configuration"),
+    ("/v1/connect/ca/rotate", "/v1/connect/ca/configuration"),
     ("/v1/connect/ca/rotate-jwt-key", "/v1/connect/ca/configuration"),
     ("/v1/connect/policies", "/v1/config/workload-policy"),
     ("/v1/exported-services", "/v1/config/exported-services/default"),

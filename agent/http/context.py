@@ -15,6 +15,7 @@ from agent.proxies.unregistered_proxies import CombinedProxyRegistry
 from agent.proxies.xds_server import XdsServer
 from agent.security.access import TokenAccess
 from agent.security.auto_encrypt import TlsManager
+from agent.security.expiries import AgentExpiries
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.login_codes import LoginCodes
 from agent.security.tokens import AgentTokens
@@ -66,6 +67,10 @@ class AgentContext(Protocol):
     @property
     def access(self) -> TokenAccess:
         """The permissions of tokens on this agent."""
+
+    @property
+    def expiries(self) -> AgentExpiries:
+        """What expires on this agent."""
 
     @property
     def tls_manager(self) -> TlsManager:

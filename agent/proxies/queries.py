@@ -38,7 +38,7 @@ class Queries:
         has_namespaces: Callable[[], bool],
         list_members: ListMembers,
     ) -> None:
-        self._caller, self._leafs, self._list_members = caller, leafs, list_members
+        self._caller, self.leafs, self._list_members = caller, leafs, list_members
         self.readers, self.has_namespaces = readers, has_namespaces
         self._discoveries = weakref.WeakValueDictionary[str, KeyDiscovery]()
         self.modules = ModuleStore()
@@ -52,14 +52,15 @@ class Queries:
 
     def start(self, dependency: Dependency[Any], token: Token) -> Source:
         """Return a running long poll."""
-        caller: Caller = self._leafs if isinstance(dependency, Identity) else self._caller
+        caller: Caller = self.leafs if isinstance(dependency, Identity) else self._caller
         if isinstance(dependency, KeysAddress):
             caller = self._discoveries.setdefault(dependency.url, KeyDiscovery(dependency.url))
         elif isinstance(dependency, PluginModule):
             caller = self.modules.acquire(dependency)
         elif isinstance(dependency, AgentsOfNodes):
             caller = NodeAgents(dependency.nodes, self._list_members, self._caller)
-        long_poll = _DependencyPoll(self, caller, dependency, token)
+        poll_class = _IdentityPoll if isinstance(dependency, Identity) else _DependencyPoll
+        long_poll = poll_class(self, caller, dependency, token)
         long_poll.start()
         return long_poll
 
@@ -118,3 +119,21 @@ class _DependencyPoll(LongPoll[Any]):
             self._queries.modules.release(self._dependency)
         self._is_closed = True
         super().close()
+
+
+class _IdentityPoll(_DependencyPoll):
+    """The long poll of a certificate. That is only confirmed once it is of the active root."""
+
+    _root_id = ""
+
+    def _extract(self, reply: Any) -> Any:
+        self._root_id = reply.root_id
+        return super()._extract(reply)
+
+    def confirm(self) -> None:
+        self._queries.leafs.confirm_roots()
+        super().confirm()
+
+    @property
+    def is_confirmed(self) -> bool:
+        return super().is_confirmed and self._queries.leafs.is_active_root(self._root_id)

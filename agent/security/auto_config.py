@@ -114,10 +114,12 @@ class StoredAutoConfig:
         self._on_settings = on_settings
         self._data_dir = data_dir
         self._result = result
+        self._is_used = False
 
     async def get_certificate(self) -> InitialCertificate:
-        """Return the agent's certificate, or request a new one if it has expired."""
-        if not self._result.is_valid:
+        """Return the stored certificate at the first call, if it is valid; otherwise request a new one."""
+        was_used, self._is_used = self._is_used, True
+        if was_used or not self._result.is_valid:
             previous = self._result
             self._result = await request_auto_config(self._config(), self._data_dir, previous, self._known_servers)
             if self._result.agent_token != previous.agent_token:

@@ -6,7 +6,10 @@ stored on disk: an agent requests a new one at each start, unless it has `auto_c
 """
 
 import asyncio
+import contextlib
 import logging
+import math
+import random
 import ssl
 import time
 from collections.abc import Awaitable, Callable
@@ -50,6 +53,8 @@ HEDGE_DELAY = 2.0
 """Seconds to wait for a certificate before also asking the next server."""
 MAX_RETRY_INTERVAL = 30.0
 ROOTS_QUERY_TIME = 60.0
+PROBE_INTERVAL = 5.0
+"""Seconds between two checks whether calls fail because the certificate's root is gone."""
 INITIAL_TRUST_DOMAIN = "auto-encrypt.consul"
 """The trust domain in the first request, as the real one is still unknown."""
 
@@ -172,6 +177,25 @@ async def request_first_certificate(
     )
 
 
+async def read_roots_anonymously(config: Config, dialer: Dialer, known_servers: KnownServers) -> IndexedCARoots:
+    """Return the mesh's roots, without presenting a certificate; none if the server that is asked cannot tell."""
+    addresses = known_servers() or [
+        find_rpc_address(config, address) for address in await discover_addresses("LAN", config.retry_join)
+    ]
+    if addresses:
+        with contextlib.suppress(RpcError, OSError, ConfigError):
+            address, args = random.choice(addresses), DCSpecificRequest(datacenter=config.datacenter)
+            roots: IndexedCARoots = await call_insecure(
+                dialer, address, auto_tls_context(config), "ConnectCA.Roots", args, HEDGE_DELAY
+            )
+            return roots
+    return IndexedCARoots()
+
+
+async def _read_no_roots() -> IndexedCARoots:
+    return IndexedCARoots()
+
+
 async def _ignore_renewal(renewed: InitialCertificate) -> None:
     """Do nothing: certificates of `auto_encrypt` are not stored on disk."""
 
@@ -180,7 +204,7 @@ class AgentCertificate:
     """The certificate of a client agent.
 
     `first` obtains the initial certificate. `take` is called with it and with every change of it or of the roots,
-    `renewed` only with the changes.
+    `renewed` only with the changes. `read_roots` works without a certificate.
     """
 
     def __init__(
@@ -190,8 +214,11 @@ class AgentCertificate:
         take: OnCredentials,
         renewed: Callable[[InitialCertificate], Awaitable[None]] = _ignore_renewal,
         clock: Callable[[], float] = time.time,
+        read_roots: Callable[[], Awaitable[IndexedCARoots]] = _read_no_roots,
     ) -> None:
         self._config = config
+        self._read_roots = read_roots
+        self._probed_at = -math.inf
         self._request_first = first
         self._on_credentials = take
         self._on_renewal = renewed
@@ -249,12 +276,20 @@ class AgentCertificate:
             log.info("renewed the agent's certificate")
 
         async def on_error(error: Exception) -> None:
-            if not self._clock.is_valid(self._issued):
-                await self.obtain()  # Servers reject calls with a certificate that is expired or not valid yet.
+            if not self._clock.is_valid(self._issued) or await self._has_lost_root():
+                await self.obtain()  # Servers reject calls with such a certificate.
 
         description = "the roots for the agent's certificate"
         long_poll: LongPoll[None] = LongPoll(caller, "ConnectCA.Roots", request, renew_if_due, description, on_error)
         await long_poll.run()
+
+    async def _has_lost_root(self) -> bool:
+        """Return whether the certificate's root was revoked, or lost by a restore, while this agent was cut off."""
+        if time.monotonic() < self._probed_at + PROBE_INTERVAL:
+            return False
+        self._probed_at = time.monotonic()
+        root_ids = [root.id for root in (await self._read_roots()).roots or ()]
+        return bool(root_ids) and self._roots.active_root_id not in root_ids
 
 
 class TlsManager:

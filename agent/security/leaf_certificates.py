@@ -224,7 +224,17 @@ class LeafCertificates:
         if key not in self._certificates:
             await self._get_in_turn(partial(self._get, key, args.token))
         certificate = await self._wait_for_change(key, args.token, args.min_query_index, wait)
-        return LeafResponse(index=certificate.modify_index, certificate=certificate)
+        signer = self._certificates[key][1] if key in self._certificates else Signer()
+        return LeafResponse(index=certificate.modify_index, certificate=certificate, root_id=signer.root_id)
+
+    def confirm_roots(self) -> None:
+        """Ask the leader for the roots."""
+        self._roots.confirm()
+
+    def is_active_root(self, root_id: str) -> bool:
+        """Return whether a root is the active one, as far as the last `confirm_roots` has shown."""
+        roots = self._roots.answer
+        return self._roots.is_confirmed and roots is not None and roots.active_root_id == root_id
 
     async def _get_in_turn(self, get: Callable[[], Awaitable[IssuedCert]]) -> None:
         """Get a first certificate. Of many proxies that start at once, only a few try the servers' rate limit."""

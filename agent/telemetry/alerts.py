@@ -6,7 +6,6 @@ from typing import Any, NamedTuple
 from agent.diagnostics.checkup import LOW_DISK, MIN_DISK
 from model.scrapes import AGENT_JOB, TRAFFIC_JOB
 
-_MONTH = "30 * 86400"
 _ON_LEADER = "and on (dc, instance) consul_server_isLeader == 1"
 """Followers report some gauges too, and a former leader keeps the others until the end of the metrics interval."""
 _BY_REPORTER = "sum by (dc, server, reporter, destination, destination_namespace)"
@@ -59,20 +58,27 @@ ALERTS = (
     ),
     Alert(
         "LictorCertificateExpiring",
-        # Automatic certificates are renewed with at least a tenth of their lifetime left.
-        f"consul_agent_tls_cert_expiry < clamp_max(consul_agent_tls_cert_lifetime / 12, {_MONTH})",
+        f'consul_expiry_remaining{{kind=~"agent-.*"}} < consul_expiry_notice '
+        f'or (consul_expiry_remaining{{kind!~"agent-.*|mesh-ca"}} < consul_expiry_notice {_ON_LEADER})',
         "5m",
-        "The certificate of the agent $instance expires soon",
-        "Run `lictor check` there. If the certificate is automatic, the agent's log says why it is not renewed.",
+        "On $instance, $subject expires soon",
+        "`lictor check` there says when, and what to do.",
         "warning",
     ),
     Alert(
         "LictorMeshCAExpiring",
-        f"(consul_mesh_active_root_ca_expiry < {_MONTH} or consul_mesh_active_signing_ca_expiry < {_MONTH}) "
-        + _ON_LEADER,
+        f'consul_expiry_remaining{{kind="mesh-ca"}} < consul_expiry_notice {_ON_LEADER}',
         "5m",
-        "A certificate of the mesh's CA in $dc expires within 30 days",
-        "All calls in the mesh fail then. Replace the root with `lictor connect ca set-config`.",
+        "In $dc, $subject expires soon",
+        "All calls in the mesh fail then. `lictor check` says when, and what to do.",
+        "warning",
+    ),
+    Alert(
+        "LictorPeeringDown",
+        f"consul_peering_disconnected == 1 {_ON_LEADER}",
+        "10m",
+        "$dc is not connected to its peer $peer_name",
+        "The peer's services and denials are out of date. `lictor peering read -name=$peer_name` shows why.",
         "warning",
     ),
     Alert(
@@ -108,10 +114,18 @@ ALERTS = (
     ),
     Alert(
         "LictorServiceCritical",
-        "consul_agent_checks_critical > 0",
+        f"max by (dc, namespace, service, node) (consul_catalog_checks_critical > 0 {_ON_LEADER})",
         "5m",
-        "A health check of $service on $instance is critical",
+        "A health check of $service on $node is critical",
         "`lictor services list` on that host shows the reason.",
+        "warning",
+    ),
+    Alert(
+        "LictorNodeFailed",
+        f"max by (dc, node) (consul_catalog_node_failed > 0 {_ON_LEADER})",
+        "5m",
+        "The host $node has failed",
+        "Its services get no calls. Start its agent, or if it is gone for good, run `lictor force-leave $node`.",
         "warning",
     ),
     Alert(

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from agent.config.settings import Telemetry
-from agent.telemetry.expiry_warnings import ExpiryWarnings
+from agent.telemetry.expiries import ExpiryWarnings
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,

@@ -89,6 +89,28 @@ def create_authority(
     return CertificateAndKey(certificates.to_pem(builder.sign(key, hashes.SHA256())), certificates.key_pem(key))
 
 
+def extend_authority(authority: CertificateAndKey, now: float, days: int) -> str:
+    """Return a self-signed CA's certificate (PEM) with a later end. Raises CertificateError.
+
+    It has the same name and key, so either certificate verifies what the CA has issued or will issue.
+    """
+    root, key = certificates.load_certificate(authority.certificate), certificates.load_key(authority.key)
+    if root.public_key() != key.public_key() or root.subject != root.issuer:
+        raise certificates.CertificateError("the CA is not self-signed with this key")
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(root.subject)
+        .issuer_name(root.subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(root.not_valid_before_utc)
+        .not_valid_after(_validity(now, days)[1])
+    )
+    for extension in root.extensions:
+        builder = builder.add_extension(extension.value, extension.critical)
+    return certificates.to_pem(builder.sign(key, certificates.signature_hash(key)))
+
+
 def role_name(spec: CertificateSpec) -> str:
     """Return the DNS name of a certificate's role: `server.dc1.consul`."""
     return f"{spec.role}.{spec.datacenter}.{spec.domain}"

@@ -132,6 +132,8 @@ class LeafResponse(Meta, frozen=True):
     """Reply to a `LeafRequest`; `index` changes with every certificate."""
 
     certificate: IssuedCert = IssuedCert()
+    root_id: str = ""
+    """The root that was active when the certificate was requested."""
 
 
 class SpiffeBundle(Wire, frozen=True):

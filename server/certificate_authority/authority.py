@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import Any
 from urllib.parse import unquote
@@ -22,7 +22,7 @@ from mesh.identity.allowed_names import allowed_names, find_gateway, requested_n
 from mesh.identity.certificates import CertificateError, IssuedCertificate
 from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import RootNotGenerated, RpcError
 from model.generations import PROMOTE
 from model.go.durations import SECOND
 from model.go.time import GoTime
@@ -31,10 +31,17 @@ from model.names import NodeName
 from model.namespaces import is_valid_name, stored
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
 from server.certificate_authority import roots
-from server.certificate_authority.builtin import NOT_INITIALIZED, ApplyCommand
+from server.certificate_authority.builtin import NOT_INITIALIZED, ApplyCommand, BuiltinProvider
 from server.certificate_authority.limits import SigningLimits
 from server.certificate_authority.provider import IssuingRoot, LeafRequest, Provider, SignIntermediate
-from server.certificate_authority.providers import BUILTIN, PROVIDERS, make_provider, provider_state, restore_secrets
+from server.certificate_authority.providers import (
+    BUILTIN,
+    PROVIDERS,
+    find_renewal_period,
+    make_provider,
+    provider_state,
+    restore_secrets,
+)
 from server.certificate_authority.settings import DEFAULT_CONFIG, parse_config
 from server.state.connect_ca import ConnectCa
 from server.state.store import Store
@@ -73,8 +80,10 @@ class CertificateAuthority:
         self.initial_provider = initial_provider
         self.initial_config = initial_config
         """The agent's settings, for a cluster without a CA."""
-        self._change_lock = asyncio.Lock()
+        self.changes = asyncio.Lock()
         """Held while the roots change: each new one is signed by its predecessor."""
+        self.revocation_waits: list[str] = []
+        """What `server.leader.root_revocation` is waiting for."""
         self.jwt_key_edits = asyncio.Lock()
         """Held while `server.spiffe.jwt_keys` changes the keys."""
         self._limits = SigningLimits()
@@ -148,8 +157,8 @@ class CertificateAuthority:
         changed right now, as the change may be waiting for such a service, and one with unusable settings, which must
         not keep the leader from its other tasks. In a secondary datacenter `follow_primary` does it.
         """
-        if not self.is_secondary and not self._change_lock.locked():
-            async with self._change_lock:
+        if not self.is_secondary and not self.changes.locked():
+            async with self.changes:
                 config = await self._ensure_config()
                 if config.provider == BUILTIN:
                     with contextlib.suppress(RpcError):
@@ -167,12 +176,13 @@ class CertificateAuthority:
         if self.is_secondary:
             await self._provider(self._require_configuration()).renew_access()
             return
-        async with self._change_lock:
+        async with self.changes:
             config = await self._ensure_config()
             try:
                 provider = self._provider(config)
                 await provider.renew_access()
                 await self._ensure_root(config, provider)
+                await self._renew_root(config, provider)
             except RpcError as error:
                 self._last_error = error
                 raise
@@ -208,6 +218,44 @@ class CertificateAuthority:
             if issuer is None or not roots.is_renewal_due(issuer, time.time()):
                 return
         await self._install(config, await provider.renew_issuer(active))
+
+    async def _renew_root(self, config: CAConfiguration, provider: Provider) -> None:
+        """Replace a generated root that is about to end, or that a wrong clock has dated into the future."""
+        active, period, now = self._state().active_root(), find_renewal_period(config), time.time()
+        if active is not None and period and not active.not_before.unix <= now < active.not_after.unix - period:
+            await self._replace_root(config, provider, active)
+
+    async def rotate(self) -> CARoot:
+        """Replace the root with one that has a new key, and return it. Raises RpcError, RaftError."""
+        async with self.changes:
+            config, active = _with_supported_provider(self._require_configuration()), self._state().active_root()
+            if not find_renewal_period(config) or parse_config(config.config).private_key:
+                raise RootNotGenerated
+            if active is None:
+                raise RpcError(NOT_INITIALIZED)
+            await self._replace_root(config, self._provider(config), active)
+            return self._state().active_root() or active
+
+    async def _replace_root(self, config: CAConfiguration, provider: Provider, active: CARoot) -> None:
+        assert isinstance(provider, BuiltinProvider)
+        can_sign = await provider.activate(active) and not parse_config(config.config).disable_cross_signing
+        can_sign = can_sign and active.not_before.unix <= time.time() < active.not_after.unix
+        root = await provider.create_successor()
+        cross_certificates = await provider.cross_sign(root.certificate) if can_sign else ()
+        if not cross_certificates:
+            await self._announce(config, root)
+        await self._install(config, root, cross_certificates)
+        await provider.activate(active)  # It stores the new key in place of the old one.
+        await provider.retire(provider.name)
+        log.info("replaced the mesh's root: id=%s", self._row(config, root).id)
+
+    async def remove_roots(self, root_ids: Collection[str]) -> None:
+        """Stop trusting some roots, but not the active one. Raises RpcError, RaftError."""
+        async with self.changes:
+            current, index = self._state().list_roots()
+            remaining = [root for root in current if root.active or root.id not in root_ids]
+            if not await self._change(CARequest(op="set-roots", index=index, roots=remaining)):
+                raise RpcError("the roots were changed at the same time")
 
     async def _install(
         self, config: CAConfiguration, root: IssuingRoot, cross_certificates: tuple[str, ...] = ()
@@ -246,7 +294,7 @@ class CertificateAuthority:
 
     async def configure(self, new_config: CAConfiguration) -> None:
         """Change the configuration; a different key, root or provider rotates the root. Raises RpcError."""
-        async with self._change_lock:
+        async with self.changes:
             old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
                 raise RpcError(f'could not initialize provider: unknown CA provider "{new_config.provider}"')
@@ -323,7 +371,7 @@ class CertificateAuthority:
         active = next((root for root in reply.roots or () if root.id == reply.active_root_id), None)
         if active is None or not reply.trust_domain:
             raise RpcError("the primary datacenter has no certificate authority yet")
-        async with self._change_lock:
+        async with self.changes:
             cluster = reply.trust_domain.partition(".")[0]
             config = _with_supported_provider(self._state().config or self.first_config(cluster))
             config = msgspec.structs.replace(config, cluster_id=cluster, modify_index=0)

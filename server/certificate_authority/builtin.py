@@ -25,6 +25,8 @@ from server.state.connect_ca import ConnectCa
 ApplyCommand = Callable[[int, msgspec.Struct], Awaitable[Any]]
 """Replicates a command of a kind; returns its result. Raises RaftError."""
 NOT_INITIALIZED = "internal error: CA is not initialized"
+_SUCCESSOR_ID = "successor"
+"""The ID of a new root's state until that root is active."""
 
 
 def provider_id(config: Settings) -> str:
@@ -96,7 +98,11 @@ class BuiltinProvider:
     async def _next_serial(self) -> int:
         return int(await self._apply(CommandType.CONNECT_CA, CARequest(op="increment-provider-serial")))
 
-    async def _new_root(self) -> IssuingRoot:
+    async def create_successor(self) -> IssuingRoot:
+        """Create a root with the same settings. The active one keeps its key, so that it can still sign."""
+        return await self._new_root(_SUCCESSOR_ID)
+
+    async def _new_root(self, state_id: str = "") -> IssuingRoot:
         settings, now = self._settings, time.time()
         try:
             if settings.private_key:
@@ -115,7 +121,9 @@ class BuiltinProvider:
         except CertificateError as error:
             raise RpcError(str(error)) from None
         pem = "".join(map(certificates.to_pem, chain))
-        state = CAConsulProviderState(id=provider_id(settings), private_key=certificates.key_pem(key), root_cert=pem)
+        state = CAConsulProviderState(
+            id=state_id or provider_id(settings), private_key=certificates.key_pem(key), root_cert=pem
+        )
         await self._put(state)
         return IssuingRoot(pem)
 

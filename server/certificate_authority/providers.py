@@ -6,9 +6,11 @@ from typing import Any
 import msgspec
 
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.connect import CAConfiguration
 from server.certificate_authority.builtin import ApplyCommand, BuiltinProvider
 from server.certificate_authority.provider import Provider
+from server.certificate_authority.settings import parse_config
 from server.certificate_authority.vault import secrets
 from server.certificate_authority.vault.login import needs_cloud_proof
 from server.certificate_authority.vault.provider import VaultProvider
@@ -17,6 +19,7 @@ from server.state.connect_ca import ConnectCa
 
 BUILTIN, VAULT = BuiltinProvider.name, VaultProvider.name
 PROVIDERS = (BUILTIN, VAULT)
+MAX_RENEWAL_PERIOD = 90 * 86400.0
 
 
 def make_provider(config: CAConfiguration, state: Callable[[], ConnectCa], apply: ApplyCommand) -> Provider:
@@ -26,6 +29,13 @@ def make_provider(config: CAConfiguration, state: Callable[[], ConnectCa], apply
     if config.provider == BUILTIN:
         return BuiltinProvider(config, state, apply)
     raise RpcError(f'unknown CA provider "{config.provider}"')
+
+
+def find_renewal_period(config: CAConfiguration) -> float:
+    """Return the seconds before its end at which the leader replaces the root; 0 if it cannot. Raises RpcError."""
+    if config.provider != BUILTIN or (settings := parse_config(config.config)).root_cert:
+        return 0.0
+    return min(MAX_RENEWAL_PERIOD, settings.root_ttl / SECOND / 5)
 
 
 def provider_state(config: dict[str, Any] | None) -> dict[str, str] | None:

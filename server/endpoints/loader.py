@@ -28,6 +28,7 @@ _MODULES = {
         "intentions",
         "proxy_statuses",
         "policy_warnings",
+        "root_rotation",
         "spiffe",
         "topology",
         "upstreams",
@@ -36,6 +37,7 @@ _MODULES = {
     "namespaces": ("definitions", "obstacles", "status"),
     "operator": (
         "backups",
+        "expiries",
         "feature_gates",
         "generations",
         "keyring",

@@ -26,10 +26,12 @@ from server.leader.gateway_controller import GatewayController
 from server.leader.housekeeping import Housekeeping
 from server.leader.namespace_deletion import NamespaceDeletion
 from server.leader.namespace_replication import NamespaceReplication
+from server.leader.peering_deletions import PeeringDeletions
 from server.leader.peers import PeerStreams
 from server.leader.proxy_watch import ProxyWatch
 from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
+from server.leader.root_revocation import RootRevocation
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
 from server.leader.spiffe_upkeep import BundleRefresh, JwtKeyMaintenance
@@ -65,6 +67,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "deletion of namespaces": NamespaceDeletion,
     "certificate authority": CaMaintenance,
     "secondary certificate authority": SecondaryCa,
+    "revocation of roots": RootRevocation,
     "keys of JWT-SVIDs": JwtKeyMaintenance,
     "bundles of trust domains": BundleRefresh,
     "binding of gateways": GatewayController,
@@ -72,6 +75,7 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "warnings about policies": PolicyWarningLog,
     "checks of sessions": SessionChecks,
     "streams with peers": PeerStreams,
+    "deletion of peerings": PeeringDeletions,
     "federation states": FederationStateReplication,
 }
 

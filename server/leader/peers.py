@@ -31,7 +31,7 @@ from model.structs.peering import (
 from rpc.grpc import client
 from rpc.grpc.server import Call, Handler
 from rpc.grpc.status import CallError, Code
-from server.endpoints.peering.peers import HELD_BY_COPY, dialling_context, mesh_gateway_addresses
+from server.endpoints.peering.peers import HELD_BY_COPY, dialling_context, mesh_gateway_addresses, trusted_roots
 from server.leader.imports import remove_all_but, remove_empty_nodes
 from server.leader.peer_generations import find_own_number, follow_peer_generation
 from server.leader.peer_stream import PeerStream, Terminated, apply_changes, change_peering
@@ -40,7 +40,6 @@ from server.query.context import Context
 from server.query.writes import propose
 from server.raft.errors import RaftError
 from server.state.generation import is_held
-from server.state.peerings import Peerings
 from server.state.store import Store
 
 log = logging.getLogger("lictor.peering")
@@ -402,9 +401,3 @@ class _InboundStream:
         self._timeout.cancel()
         if self._task is not None:
             self._task.cancel()
-
-
-def trusted_roots(peerings: Peerings, row: Peering) -> list[str]:
-    """Return the CAs that sign for a peer's servers: those of the peering, and of its trust bundle."""
-    bundle = peerings.bundles.get(row.name)
-    return list(dict.fromkeys((*(row.peer_ca_pems or ()), *((bundle.root_pems or ()) if bundle is not None else ()))))

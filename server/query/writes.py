@@ -7,6 +7,7 @@ from typing import Any, TypeVar, cast
 from model.codec.wire import Wire, WireError, pack_builtins
 from model.commands import CommandType, encode_command
 from model.errors import NoLeader, WriteFailed
+from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.query.byte_quota import reserve_bytes
 from server.query.context import Context
 from server.raft.errors import LeadershipLost, ProposalTimeout
@@ -66,3 +67,11 @@ def serialize_writes(function: C) -> C:
             return await function(context, args)
 
     return cast(C, run_serially)
+
+
+async def write_metadata(context: Context, key: str, text: str) -> None:
+    """Replicate a row of the system metadata if it has changed, or with "" its deletion. Raises RpcError, RaftError."""
+    if text != context.fsm.store.metadata.value(key):
+        entry = SystemMetadataEntry(key=key, value=text)
+        request = SystemMetadataRequest(op="upsert" if text else "delete", entry=entry)
+        await propose(context, CommandType.SYSTEM_METADATA, request)

@@ -18,9 +18,10 @@ from model.structs.connect import IndexedJWTKeys, JWTKeyRequest, JWTSigningKey
 from rpc.long_poll import LongPoll
 from server.compat.older_servers import require_current_servers
 from server.query.context import Context
-from server.query.writes import confirm_leadership
+from server.query.writes import confirm_leadership, write_metadata
 from server.raft.errors import RaftError
 from server.spiffe.rows import JWT_KEYS, read_jwt_keys, write_row
+from server.state.revocations import JWT_KEYS_KEY, Revocation, encode_revocation, read_revocation
 
 log = logging.getLogger("lictor.connect.ca")
 
@@ -67,7 +68,12 @@ async def rotate_key(context: Context, delay: int | None, revokes: bool) -> JWTS
         kept = [] if revokes else without_future(without_retired(_read(context), _now(context)), _now(context))
         if len(kept) >= signing_keys.MAX_KEYS:
             raise RpcError(f"{len(kept)} keys have signed within an hour: wait, or revoke them")
-        return await _add_key(context, kept, delay if kept else 0)
+        key = await _add_key(context, kept, delay if kept else 0)
+        if revokes:
+            earlier = read_revocation(context.fsm.store, JWT_KEYS_KEY)
+            row = Revocation(max(context.now_nanoseconds(), earlier.requested_at + 1))
+            await write_metadata(context, JWT_KEYS_KEY, encode_revocation(row))
+        return key
 
 
 async def _add_key(context: Context, kept: list[JWTSigningKey], delay: int) -> JWTSigningKey:

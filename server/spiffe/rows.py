@@ -5,15 +5,13 @@ import hashlib
 import msgspec
 from cryptography import x509
 
-from model.commands import CommandType
 from model.kinds import EntryKind
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.config_entries import TrustDomainConfigEntry
 from model.structs.connect import JWTSigningKey, SpiffeBundle
-from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.query.context import Context
-from server.query.writes import propose
+from server.query.writes import write_metadata
 from server.state.store import Store
 
 PREFIX = "lictor/spiffe/"
@@ -75,7 +73,4 @@ def _index_of(store: Store, key: str) -> int:
 async def write_row(context: Context, key: str, value: list[JWTSigningKey] | FetchedBundle | None) -> None:
     """Replicate a row if it has changed, or with None its deletion. Raises RpcError, RaftError."""
     text = "" if value is None else msgspec.json.encode(value, order="sorted").decode()
-    if text != context.fsm.store.metadata.value(key):
-        entry = SystemMetadataEntry(key=key, value=text)
-        request = SystemMetadataRequest(op="upsert" if text else "delete", entry=entry)
-        await propose(context, CommandType.SYSTEM_METADATA, request)
+    await write_metadata(context, key, text)

@@ -82,4 +82,4 @@ class AllNamespaces(CatalogTables):
 
     def checks_in_state(self, state: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         own = self._root.checks_in_state(state)
-        return self._join(own, lambda part: part._own_checks_in_state(state), watch, topics.CHECKS)
+        return self._join(own, lambda part: part.own_checks_in_state(state), watch, topics.CHECKS)

@@ -377,7 +377,7 @@ class CatalogTables:
     def checks_in_state(self, state: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
         """Return the checks with a status, or all for "any"."""
         self._track(watch, topics.CHECKS)
-        rows, index = self._own_checks_in_state(state), self.checks_index()
+        rows, index = self.own_checks_in_state(state), self.checks_index()
         if not self.namespace:
             return rows, index
         if watch is not None:
@@ -386,7 +386,8 @@ class CatalogTables:
         rows = [check for check in shared if state == "any" or check.status.lower() == state.lower()] + rows
         return rows, max(index or self._floor(), self._shared_index(NODE_CHECKS))
 
-    def _own_checks_in_state(self, state: str) -> list[HealthCheck]:
+    def own_checks_in_state(self, state: str) -> list[HealthCheck]:
+        """Like `checks_in_state`, but outside `default` without the checks of nodes."""
         return self.checks.rows() if state == "any" else self._checks_by_status.find(state.lower())
 
     def with_checks(self, instances: Iterable[Instance]) -> list[CheckServiceNode]:

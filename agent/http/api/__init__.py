@@ -28,6 +28,7 @@ TAGS = {
     "agent.http.api.mesh.peering": "peering",
     "agent.http.api.mesh.proxies": "connect",
     "agent.http.api.mesh.proxy_traffic": "proxy_traffic",
+    "agent.http.api.mesh.root_rotation": "connect",
     "agent.http.api.mesh.spiffe": "spiffe",
     "agent.http.api.mesh.tap": "tap",
     "agent.http.api.operator.keyring": "keyring",

@@ -7,7 +7,7 @@ from model.errors import RpcError
 from model.namespaces import stored
 from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
-from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
+from model.structs.connect import CAConfiguration, CARequest, CARoot, CASignRequest, IndexedCARoots, IssuedCert
 from server.certificate_authority.authority import LeafIdentity
 from server.certificate_authority.providers import redact_config, sends_cloud_identity_elsewhere
 from server.query.authorizer import authorizer
@@ -24,9 +24,14 @@ def roots(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Ind
     return IndexedCARoots(
         active_root_id=active.id if active else "",
         trust_domain=context.ca.trust_domain,
-        roots=[msgspec.structs.replace(row, signing_key="", signing_cert="") for row in rows],
+        roots=list(map(hide_keys, rows)),
         index=max(index, ca.config.modify_index if ca.config else 0),
     )
+
+
+def hide_keys(root: CARoot) -> CARoot:
+    """Return a root without the key that Consul may have stored in it."""
+    return msgspec.structs.replace(root, signing_key="", signing_cert="")
 
 
 @read("ConnectCA.ConfigurationGet")

@@ -33,6 +33,7 @@ from server.compat.older_servers import find_older_servers
 from server.endpoints.namespaces.default_archive import keep_default
 from server.endpoints.namespaces.obstacles import find_older_agents, require_none
 from server.endpoints.operator.restored_access import capture_membership, keep_access
+from server.endpoints.operator.restored_keys import capture_keys, keep_keys
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -193,7 +194,12 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
     can_unstash = not find_older_servers(context, LogFormat.RELEASE_0_8)
     membership = capture_membership(context)
     caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
-    adapt = partial(keep_access, caller=caller, membership=membership, management_secret=context.management_secret)
+    keys, management_secret = capture_keys(context.fsm.store, context.ca.is_secondary), context.management_secret
+
+    def adapt(store: Store, meta: ArchiveMeta) -> bool:
+        has_kept_keys = keep_keys(store, keys)
+        return keep_access(store, meta, caller, membership, management_secret) or has_kept_keys
+
     index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash, adapt)
     if has_namespaces and not context.fsm.store.namespaces.enabled:
         try:

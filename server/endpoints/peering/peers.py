@@ -21,6 +21,7 @@ from model.commands import CommandType
 from model.errors import CaNotReady, PeeringDisabled, RpcError, SecretExchangeFailed, WrongPeeringSecret
 from model.feature_gates import FULL_EXPORTS
 from model.generations import PROMOTE
+from model.go.durations import SECOND
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.go.time import GoTime
@@ -29,6 +30,7 @@ from model.namespaces import DEFAULT_PARTITION
 from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
+from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import (
@@ -55,6 +57,7 @@ from model.structs.peering import (
     PeeringWrite,
     RemoteInfo,
 )
+from model.structs.trust import IndexedPeeringDeletions
 from rpc.contexts import trusting_context
 from rpc.grpc import client
 from rpc.grpc.status import CallError, Code
@@ -63,9 +66,11 @@ from server.peering_port import EXCHANGE
 from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import propose, serialize_writes
+from server.query.writes import propose, serialize_writes, write_metadata
+from server.state import peering_deletions
 from server.state.feature_gates import gates_index, is_enabled
 from server.state.generation import is_held
+from server.state.peerings import Peerings
 
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64
@@ -322,6 +327,12 @@ def parse_token(text: str) -> PeeringToken:
     return msgspec.structs.replace(token, server_addresses=addresses)
 
 
+def trusted_roots(peerings: Peerings, row: Peering) -> list[str]:
+    """Return the CAs that sign for a peer's servers: those of the peering, and of its trust bundle."""
+    bundle = peerings.bundles.get(row.name)
+    return list(dict.fromkeys((*(row.peer_ca_pems or ()), *((bundle.root_pems or ()) if bundle is not None else ()))))
+
+
 def dialling_context(authorities: list[str] | None) -> ssl.SSLContext:
     """Return the TLS context for a peer's servers, with its token's CAs (PEM), or else the system's."""
     context = trusting_context(pem="".join(authorities or ()))
@@ -442,9 +453,39 @@ async def delete(context: Context, args: PeeringDeleteRequest) -> None:
     row = store.peerings.find_by_name(args.name.lower())
     if row is not None and row.name != args.name:
         raise RpcError(f'the name of this peering is "{row.name}", in lower case')
+    if row is not None:
+        await _record_deletion(context, row)
     if row is not None and not store.catalog.for_peer(row.name).nodes:
         await propose(context, CommandType.PEERING_DELETE, PeeringDelete(id=row.id))
     elif row is not None and row.state != DELETING:
         now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
         marked = msgspec.structs.replace(row, state=DELETING, deleted_at=now)
         await propose(context, CommandType.PEERING, PeeringWrite(peering=marked))
+
+
+async def _record_deletion(context: Context, row: Peering) -> None:
+    """Keep what it takes to tell a peer that this cluster has dialled; see `server.leader.peering_deletions`."""
+    peerings = context.fsm.store.peerings
+    secrets = peerings.secrets.get(row.id)
+    if not row.peer_id or row.state in (TERMINATED, DELETING) or secrets is None or not secrets.active:
+        return
+    deletion = peering_deletions.PeeringDeletion(
+        name=row.name,
+        peer_id=row.peer_id,
+        server_name=row.peer_server_name,
+        addresses=tuple(row.addresses_to_dial or ()),
+        roots=tuple(trusted_roots(peerings, row)),
+        secret=secrets.active,
+        deleted_at=context.now_nanoseconds() // SECOND,
+    )
+    await write_metadata(context, peering_deletions.PREFIX + row.id, msgspec.json.encode(deletion).decode())
+
+
+@read("Peering.ListDeletions")
+def list_deletions(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedPeeringDeletions:
+    """Return the deleted peerings whose peers have not confirmed that yet."""
+    authorizer(context, args).require("peering", "read")
+    store = context.fsm.store
+    remaining = {peering_deletions.PREFIX + row.id for row in store.peerings.rows if row.state != DELETING}
+    names = {row.name for key, row in peering_deletions.list_deletions(store, watch).items() if key not in remaining}
+    return IndexedPeeringDeletions(names=sorted(names), index=store.peerings.list_all()[1])

@@ -11,12 +11,21 @@ from agent.diagnostics.checkup import Facts, describe_offset, diagnose, hide_mem
 from agent.diagnostics.findings import Result, is_healthy
 from agent.diagnostics.membership import JoinFacts
 from agent.diagnostics.preinstall import HostFacts, KubernetesFacts, diagnose_host, diagnose_kubernetes
-from agent.diagnostics.security import DAY, AclFacts, Certificate, LoopbackFacts, SecurityFacts, TlsFacts, TokenState
+from agent.diagnostics.security import AclFacts, LoopbackFacts, SecurityFacts, TlsFacts, TokenState
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
+from agent.diagnostics.trust import TrustFacts
 from gossip.core import Status
 from gossip.keyring import NO_KEY_FITS
 from model.structs.catalog import CheckServiceNode, HealthCheck
+from model.structs.trust import DAY, Expiry
 from tests.agent.diagnostics.members import CLIENT, server
+
+
+def expiring(name, not_after, **more):
+    return TrustFacts(
+        [Expiry("agent-certificate", name, not_after, advice="Replace it, then `lictor reload`.", **more)]
+    )
+
 
 SECURED = SecurityFacts(AclFacts(), TlsFacts(True, True, True), is_encrypted=True)
 WELL: dict[str, Any] = {
@@ -32,7 +41,7 @@ WELL: dict[str, Any] = {
     "dns_port": 8600,
     "data_dir": "/data",
     "free_disk": 50 << 30,
-    "certificates": [Certificate("a.pem", 1e9 + 100 * DAY)],
+    "trust": expiring("a.pem", 1e9 + 100 * DAY),
     "sidecars": 2,
     "security": SECURED,
     "releases": {"s1": "0.2.0", "s2": "0.2.0"},
@@ -85,15 +94,15 @@ def test_what_needs_a_leader_is_not_reported_as_fine_without_one() -> None:
         ({"dns_error": "no such host", "dns_port": -1}, "warning", "cannot resolve .consul names", "ports.dns"),
         ({"free_disk": 100 << 20}, "fault", "100 MB free in /data", "Free some space"),
         ({"free_disk": 1 << 30}, "warning", "1.0 GB free in /data", "Free some space"),
-        ({"certificates": [Certificate("a.pem", 2e9, not_before=1e9 + 60)]}, "fault", "not yet valid", "clock"),
-        ({"certificates": [Certificate("a.pem", 1e9 - 1)]}, "fault", "a.pem has expired", "lictor reload"),
+        ({"trust": expiring("a.pem", 2e9, not_before=1e9 + 60)}, "fault", "not yet valid", "clock"),
+        ({"trust": expiring("a.pem", 1e9 - 1)}, "fault", "a.pem has expired", "lictor reload"),
         (
-            {"certificates": [Certificate("a.pem", 1e9 + 3 * DAY)]},
+            {"trust": expiring("a.pem", 1e9 + 3 * DAY)},
             "warning",
             "a.pem expires in 3 days",
             "lictor tls cert create",
         ),
-        ({"certificates": [Certificate("a.pem", 0, "no such file")]}, "fault", "a.pem: no such file", "Replace"),
+        ({"trust": expiring("a.pem", 0, problem="no such file")}, "fault", "a.pem: no such file", "Replace"),
         ({"idle_sidecars": ["web"]}, "fault", "no proxy is running for web", "lictor connect envoy -sidecar-for=web"),
         ({"has_namespaces": True}, "fault", "take every namespace for default: c", "Upgrade them"),
         ({"security": SECURED._replace(is_encrypted=False)}, "warning", "is not encrypted", "members.md#gossip-keys"),

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from agent.config.settings import Telemetry
 from agent.http.middleware.route_metrics import MeasuredRoutes, shown_path
 from agent.telemetry import driver
 from agent.telemetry.driver import TelemetryDriver
-from agent.telemetry.expiry_warnings import ExpiryWarnings
+from agent.telemetry.expiries import ExpiryWarnings, update_expiry_gauges
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,
@@ -31,6 +32,7 @@ from agent.telemetry.formats import (
 )
 from agent.telemetry.prometheus import format_prometheus, take_readings
 from model.metrics import MAX_RECENT, Metrics
+from model.structs.trust import Expiry, choose_notice
 from tests.support.process import Agent
 from tests.support.waiting import until_async
 
@@ -250,14 +252,13 @@ def test_quantiles_cover_this_interval_and_the_last() -> None:
     assert 'consul_a{quantile="0.99"} NaN' in _exposition(metrics, MetricNames(Telemetry(), ""))
 
 
-@pytest.mark.parametrize(("days_left", "lifetime", "count"), [(27, 365, 2), (29, 365, 0), (1, 3, 0)])
+@pytest.mark.parametrize(("days_left", "lifetime", "count"), [(29, 365, 2), (31, 365, 0), (1, 3, 0)])
 def test_an_expiring_certificate_is_reported_hourly(
     caplog: pytest.LogCaptureFixture, days_left: int, lifetime: int, count: int
 ) -> None:
     metrics, warnings = Metrics(), ExpiryWarnings()
-    metrics.set_gauge("agent.tls.cert.expiry", days_left * 86400.0)
-    metrics.set_gauge("agent.tls.cert.lifetime", lifetime * 86400.0)
-    metrics.set_gauge("mesh.active-root-ca.expiry", math.nan)
+    end, notice = time.time() + days_left * 86400.0, choose_notice(lifetime * 86400.0)
+    update_expiry_gauges([Expiry("agent-certificate", "the certificate", end, notice=notice)], metrics)
     for now in (0, 10, 3600):
         warnings.check(metrics.poll_gauges(), now)
     assert caplog.text.count("certificate will expire soon") == count

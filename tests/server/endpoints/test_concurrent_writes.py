@@ -137,6 +137,8 @@ ELSEWHERE = {
     ),
     "Cluster.Promote": "one at a time: a repeated promotion changes nothing",
     "Cluster.SetBackup": "replaces what one host has told",
+    **dict.fromkeys(("ConnectCA.Revoke", "ConnectCA.Rotate"), "one at a time, with the other changes of roots"),
+    **dict.fromkeys(("ConnectCA.RevocationStatus", "ConnectCA.RootProgress"), "stores nothing"),
     "ConnectCA.ConfigurationSet": "below: one root after the other",
     "FederationState.Apply": "replaces what one datacenter has told",
     "Peering.GenerateToken": "one at a time: an earlier token of the same name is void",

@@ -17,7 +17,15 @@ from tests.server.endpoints.fake import FakeServer
 REPLICATED = ("ACL.Policy", "ACL.Role", "ACL.Token", "ConfigEntry.", "FederationState.", "Intention.", "Namespace.")
 """The methods for rows that secondary datacenters copy from the primary one."""
 WRITES = ("Set", "Delete", "Clone", "Apply", "ApplyDocuments", "Write")
-OTHER_PRIMARY_METHODS = ("ACL.BootstrapTokens", "ACL.Logout", "ConfigEntry.ListDocuments", "ConnectCA.RotateJWTKey")
+OTHER_PRIMARY_METHODS = (
+    "ACL.BootstrapTokens",
+    "ACL.Logout",
+    "ConfigEntry.ListDocuments",
+    "ConnectCA.RotateJWTKey",
+    "ConnectCA.Rotate",
+    "ConnectCA.Revoke",
+    "ConnectCA.RevocationStatus",
+)
 LOCAL, GLOBAL, UNKNOWN = (f"00000000-0000-4000-8000-00000000001{digit}" for digit in range(3))
 
 

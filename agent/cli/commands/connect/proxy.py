@@ -1,11 +1,9 @@
-"""`connect proxy` and `connect ca`."""
+"""`connect proxy`."""
 
 from __future__ import annotations
 
-import json
 import os
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import create_client
@@ -14,14 +12,11 @@ from agent.cli.flags import Flags
 from agent.cli.output import fail
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
-from model.go.errors import go_text
 from model.kinds import CONNECT_PROXY
 
 if TYPE_CHECKING:
     from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration
     from connect_proxy.source import AgentSource
-
-_CA_FIELDS = ("provider", "config", "state", "forcewithoutcrosssigning", "createindex", "modifyindex")
 
 
 def proxy(flags: Flags) -> int:
@@ -151,38 +146,3 @@ def fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
     if not service.get("Kind"):
         raise CommandError(f"service is not a Connect proxy or gateway: {proxy_id}")
     return service
-
-
-def get_ca_config(flags: Flags) -> int:
-    """Show the CA's configuration."""
-    configuration = create_client(flags).get("/v1/connect/ca/configuration")
-    ordered = {
-        key: configuration[key] for key in ("Provider", "Config", "State") if key in configuration
-    } | configuration
-    ordered["Config"] = dict(sorted((configuration.get("Config") or {}).items()))
-    print(json.dumps(ordered, indent="\t", ensure_ascii=False))
-    return 0
-
-
-def set_ca_config(flags: Flags) -> int:
-    """Change the CA's configuration."""
-    from model.go.json import match_fields, parse_json
-    from model.parsers.config_json import decode_text
-
-    if not flags["config-file"]:
-        return fail("The -config-file flag is required")
-    try:
-        body = parse_json(decode_text(Path(flags["config-file"]).read_bytes()).encode())
-    except (OSError, ValueError) as error:
-        return fail(f"Error reading config file: {go_text(error)}")
-    if not isinstance(body, dict):
-        return fail("Error reading config file: it must be an object with Provider and Config")
-    if flags["force-without-cross-signing"]:
-        body = match_fields(body, "ForceWithoutCrossSigning") | {"ForceWithoutCrossSigning": True}
-    if "Config" in match_fields(body, "Config"):  # Otherwise an unknown field may be its misspelling.
-        for key in [key for key in body if key.lower().replace("_", "") not in _CA_FIELDS]:
-            print(f"Warning: the field {key!r} is unknown and has no effect", file=sys.stderr)
-            del body[key]
-    create_client(flags).put("/v1/connect/ca/configuration", body)
-    print("Configuration updated!")
-    return 0

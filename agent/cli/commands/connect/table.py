@@ -47,6 +47,7 @@ Shows and changes the certificate authority that signs the certificates of servi
 
     $ lictor connect ca get-config
     $ lictor connect ca set-config -config-file=ca.json
+    $ lictor connect ca rotate
 """,
     ),
     "intention": (
@@ -149,7 +150,7 @@ Lists the services that the servers have exported to a peer.
         "Error reading peering",
     ),
     "connect ca get-config": Command(
-        ".proxy",
+        ".ca",
         "get_ca_config",
         "Shows the CA's configuration",
         (JSON_FORMAT,),
@@ -159,7 +160,7 @@ Lists the services that the servers have exported to a peer.
         "Error querying CA configuration",
     ),
     "connect ca set-config": Command(
-        ".proxy",
+        ".ca",
         "set_ca_config",
         "Changes the CA's configuration",
         (
@@ -180,6 +181,37 @@ With the Provider "vault", Vault signs the certificates from then on.
         "",
         BOTH,
         "Error setting CA configuration",
+    ),
+    "connect ca revoke": Command(
+        ".ca",
+        "revoke",
+        "Ends the trust in the mesh's earlier roots",
+        (Flag("wait", "Longest time to wait for proxies that lack a new certificate (5m).", "duration", None),),
+        """
+Removes all roots but the active one, in all datacenters, as soon as the proxies have new certificates.
+The exit code is 1 if some proxies have not confirmed that; the leader goes on without the command.
+""",
+        "",
+        BOTH,
+        "Error revoking the roots",
+    ),
+    "connect ca rotate": Command(
+        ".ca",
+        "rotate",
+        "Replaces the mesh's root",
+        (
+            Flag("revoke", "Revoke the earlier roots as soon as the proxies have new certificates.", "bool", False),
+            Flag("wait", "With -revoke: longest time to wait for proxies that lack one (5m).", "duration", None),
+        ),
+        """
+Creates a root with a new key, for all datacenters. No call fails. An own root, or one in Vault, is replaced with
+`connect ca set-config` instead. After a leak:
+
+    $ lictor connect ca rotate -revoke
+""",
+        "",
+        BOTH,
+        "Error rotating the root",
     ),
     "connect ca rotate-jwt-key": Command(
         ".spiffe",

@@ -194,7 +194,7 @@ def server(flags: Flags) -> int:
     from kubernetes_controller.client.api import KubernetesApi, KubernetesError
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
     from kubernetes_controller.manifests.values import SECRET
-    from kubernetes_controller.secrets import ensure_secret
+    from kubernetes_controller.secrets import CA, ensure_secret
 
     environment = [os.environ.get(name, "") for name in ("POD_NAME", "POD_NAMESPACE", "POD_IP")]
     if not all(environment):
@@ -222,7 +222,7 @@ def server(flags: Flags) -> int:
         secret_values, pod, flags["expect"], flags["datacenter"], str(directory), flags["data-dir"]
     )
     files = {
-        "ca.pem": secret_values[server_settings.CA],
+        "ca.pem": secret_values[CA],
         "server.pem": pair.certificate,
         "server-key.pem": pair.key,
         "server.json": json.dumps(settings),

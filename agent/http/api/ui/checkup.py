@@ -30,10 +30,9 @@ from agent.http.api.ui.checkup_policies import diagnose_policies
 from agent.http.api.ui.checkup_security import (
     check_token,
     collect_security,
-    find_invalid_authorities,
-    read_certificates,
 )
 from agent.http.api.ui.checkup_spiffe import collect_spiffe
+from agent.http.api.ui.checkup_trust import collect_trust
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import ApiRequest, route
@@ -106,6 +105,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         )
         sync = await _collect_sync(agent, authz) if facts.has_leader else SyncFacts()
         proxies = await _find_outdated_proxies(request) if facts.has_leader else ProxyFacts()
+        trust = await collect_trust(request, facts.has_leader, PROBE_TIMEOUT)
         policy_findings = await diagnose_policies(request, PROBE_TIMEOUT) if facts.has_leader else []
     facts = hide_members(facts, authz.node_read)._replace(
         backups=backups._replace(are_expected=backups.are_expected and facts.has_leader),
@@ -114,6 +114,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         loopback=loopback,
         spiffe=spiffe,
         sync=sync,
+        trust=trust,
         proxies=proxies,
     )
     findings = [*diagnose(facts), *policy_findings]
@@ -188,13 +189,12 @@ async def collect_facts(
     attached_to = gossip.server * gossip.is_attached if isinstance(gossip, Attachment) else None
     if attached_to == "":
         probed = []  # They would be called through a server.
-    unavailability, clocks, pings, absent, dns_error, certificates = await asyncio.gather(
+    unavailability, clocks, pings, absent, dns_error = await asyncio.gather(
         _find_leader(agent, may_name),
         asyncio.gather(*(_call_server(agent, member) for member in probed)),
         asyncio.gather(*(_ping(agent, member) for member in probed)),
         _probe_absent(agent, members),
         _resolve(dns_name),
-        asyncio.to_thread(read_certificates, config, agent.security.rules),
     )
     free_disk, disk_problem = await asyncio.to_thread(_measure_disk, config.data_dir)
     unreachable, tls_failures, offsets = {}, {}, {}
@@ -223,7 +223,6 @@ async def collect_facts(
         data_dir=config.data_dir,
         free_disk=free_disk,
         disk_problem=disk_problem,
-        certificates=certificates + (await find_invalid_authorities(agent) if unavailability == "" else []),
         idle_sidecars=[service for proxy, service in sidecars.items() if agent.proxies.reads_http(proxy) is None],
         refused_sidecars=[service for key, service in sidecars.items() if agent.proxy_inspector.state(key).is_refused],
         sidecars=len(sidecars),

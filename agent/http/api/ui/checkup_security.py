@@ -1,28 +1,20 @@
-"""Collects the facts about an agent's tokens, TLS and certificates for `agent.http.api.ui.checkup`."""
+"""Collects the facts about an agent's tokens and TLS for `agent.http.api.ui.checkup`."""
 
 import asyncio
 import ipaddress
-import time
 from collections.abc import Callable
 from pathlib import Path
 
-from cryptography import x509
-
-from agent.config.settings import Config
-from agent.diagnostics.security import AGENT_USER_DROP_INS, AclFacts, Certificate, SecurityFacts, TlsFacts, TokenState
+from agent.diagnostics.security import AGENT_USER_DROP_INS, AclFacts, SecurityFacts, TlsFacts, TokenState
 from agent.http.context import AgentContext
+from agent.security.expiries import read_certificate_file
 from agent.security.tls_contexts import is_certificate_valid_for
-from mesh.identity.certificates import load_certificate
 from model.acl.authorizer import Authorizer
 from model.errors import ACLNotFound, RpcError
-from model.go.errors import format_address, go_text
-from model.structs.catalog_rpc import DCSpecificRequest
-from rpc.security import TlsRules
+from model.go.errors import format_address
 
 TOKEN_TIMEOUT = 4.0
-"""Timeout for resolving a token or reading the roots, in seconds."""
-_NEW_ROOT = "Replace the root: give `lictor connect ca set-config` a new PrivateKey."
-_NEW_CA = "Add a new CA to this file on all agents (`lictor tls ca create`), then replace their certificates."
+"""Timeout for resolving a token, in seconds."""
 
 
 async def collect_security(agent: AgentContext, has_leader: bool) -> SecurityFacts:
@@ -49,7 +41,7 @@ async def collect_security(agent: AgentContext, has_leader: bool) -> SecurityFac
 
 
 def _lacks_name(cert_file: str, name: str) -> bool:
-    return not _read_certificate(cert_file).problem and not is_certificate_valid_for(cert_file, name)
+    return not read_certificate_file(cert_file).problem and not is_certificate_valid_for(cert_file, name)
 
 
 def _is_local(address: str) -> bool:
@@ -91,56 +83,3 @@ async def check_token(agent: AgentContext, secret: str, is_sufficient: Callable[
     if not secret:
         return TokenState.NOT_NEEDED
     return TokenState.UNRESTRICTED if authz.allowed("acl", "write") else TokenState.SUFFICIENT
-
-
-def read_certificates(config: Config, rules: TlsRules) -> list[Certificate]:
-    """Read the expiry times of this agent's certificates and CAs. Blocks."""
-    interfaces = config.tls.internal_rpc, config.tls.https, config.tls.grpc
-    own = {item.cert_file: _read_certificate(item.cert_file) for item in interfaces if item.cert_file}
-    authorities = {item.ca_file: _read_certificate(item.ca_file, is_ca=True) for item in interfaces if item.ca_file}
-    certificates = [*own.values(), *authorities.values()]
-    file, expiry = own.get(config.tls.internal_rpc.cert_file), rules.certificate_expiry
-    if file is None and expiry:
-        advice = "The agent renews it automatically; its log says why that fails."
-        certificates.append(Certificate("the automatic certificate", expiry, advice=advice, renew_before=0.0))
-    elif file is not None and 0 < expiry < file.not_after:
-        advice = f"{file.name} has a newer one: `lictor reload`"
-        certificates.append(Certificate("the certificate in use", expiry, advice=advice))
-    return certificates
-
-
-def _read_certificate(path: str, is_ca: bool = False) -> Certificate:
-    """Read the first certificate of a chain, or the CA that lasts longest: a file has several during a rotation."""
-    try:
-        chain = x509.load_pem_x509_certificates(Path(path).read_bytes())
-    except (OSError, ValueError) as error:
-        problem = go_text(error) if isinstance(error, OSError) else "it is not a certificate"
-        return Certificate(path, 0.0, problem, "Restore the file: the agent cannot reload or restart without it.")
-    if is_ca:
-        return _describe(path, max(chain, key=lambda item: item.not_valid_after_utc))._replace(advice=_NEW_CA)
-    return _describe(path, chain[0])
-
-
-def _describe(name: str, certificate: x509.Certificate) -> Certificate:
-    begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-    return Certificate(name, end, not_before=begin)
-
-
-async def find_invalid_authorities(agent: AgentContext) -> list[Certificate]:
-    """Return the certificates of the mesh's active CA that are not valid now; none if no server responds."""
-    try:
-        async with asyncio.timeout(TOKEN_TIMEOUT):
-            args = DCSpecificRequest(datacenter=agent.config.datacenter, allow_stale=True)
-            roots = (await agent.delegate.call("ConnectCA.Roots", args)).roots or ()
-    except (RpcError, TimeoutError):
-        return []
-    now, invalid = time.time(), []
-    for root in (root for root in roots if root.active):
-        own = _describe("the mesh's root certificate", load_certificate(root.root_cert))
-        if not own.not_before <= now <= own.not_after:
-            invalid.append(own)
-        for pem in root.intermediate_certs or ():  # Those that have expired may have been replaced.
-            intermediate = _describe("an intermediate certificate of the mesh", load_certificate(pem))
-            if now < intermediate.not_before:
-                invalid.append(intermediate)
-    return [item._replace(advice=_NEW_ROOT) for item in invalid]

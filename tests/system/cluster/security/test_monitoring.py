@@ -14,11 +14,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from mesh.identity.certificates import create_root, generate_key, key_pem, to_pem
 from tests.support.netns import Network
 from tests.support.prometheus import Prometheus
 from tests.support.tools import need_program
 from tests.support.waiting import until
 from tests.system.cluster.security.machines import Machine
+from tests.system.cluster.security.test_generations import connect_peers
 
 CONFIG, DATA = ".config/lictor/agent.d", ".local/state/lictor"
 APPLICATION = """
@@ -61,7 +63,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
         assert host2.type("lictor dashboard -prometheus") == job
         (watcher.home / "prometheus.yml").write_text(job)
         (watcher.home / "lictor-alerts.yml").write_text(rules)
-        assert "13 rules found" in watcher.type("promtool check config prometheus.yml")
+        assert "15 rules found" in watcher.type("promtool check config prometheus.yml")
 
         with Prometheus(tmp_path / "prometheus", job, rules, inside=watcher.host.inside) as prometheus:
             host4.type(f"lictor cluster join {host1.type('lictor cluster invite 2>/dev/null')}")
@@ -91,13 +93,15 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
 
             host1.type("lictor services register -name=db -port=1 -check-tcp")
             configuration = json.loads(host1.type("lictor connect ca get-config"))
-            configuration["Config"] = {"RootCertTTL": "480h", "IntermediateCertTTL": "240h", "PrivateKeyBits": 384}
+            key, domain = generate_key(), json.loads(host1.get("/v1/connect/ca/roots"))["TrustDomain"]
+            root = create_root(key, domain, 1, time.time(), 20 * 86400, "own")
+            configuration["Config"] = {"PrivateKey": key_pem(key), "RootCert": to_pem(root)}
             (host1.home / "ca.json").write_text(json.dumps(configuration))
             prometheus.until(lambda: call("/broken") and "LictorServiceFailing" in dict(prometheus.list_alerts()))
             host1.type("lictor connect ca set-config -config-file=ca.json")
             prometheus.wait_for_alert("LictorMeshCAExpiring")
             assert prometheus.list_alerts() == [
-                ("LictorMeshCAExpiring", "A certificate of the mesh's CA in dc1 expires within 30 days"),
+                ("LictorMeshCAExpiring", "In dc1, the mesh's root certificate expires soon"),
                 ("LictorServiceCritical", "A health check of db on host1 is critical"),
                 ("LictorServiceFailing", "More than 5% of the calls to api fail"),
             ]
@@ -120,6 +124,11 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
             host1.type("lictor config delete -kind=trust-domain -name=corp.example")
             prometheus.until(lambda: "LictorTrustBundleStale" not in dict(prometheus.list_alerts()))
 
+            watcher.type("lictor cluster init")
+            connect_peers(watcher, host1)
+            watcher.type("lictor cluster stop")
+            assert prometheus.wait_for_alert("LictorPeeringDown") == ["dc1 is not connected to its peer peer"]
+
             for pid in host4.list_processes():
                 if Path(f"/proc/{pid}/comm").read_text() == "envoy\n":
                     os.kill(pid, signal.SIGSTOP)
@@ -134,6 +143,7 @@ def test_the_printed_job_finds_all_agents_and_each_alert_fires(tmp_path):
 
             host4.power_off()  # After `cluster stop` it would have left, and be no target.
             assert prometheus.wait_for_alert("LictorAgentDown") == ["The agent host4 cannot be scraped"]
+            assert prometheus.wait_for_alert("LictorNodeFailed") == ["The host host4 has failed"]
             issue_old_certificate(host1, host4)
             small_disk = (
                 f"mv {DATA} old && mkdir {DATA} && mount -t tmpfs -o size=100m none {DATA} && cp -a old/. {DATA}"

@@ -50,7 +50,9 @@ def test_the_guide_works(tmp_path_factory):
         host.until(f"curl -sSk https://{address}/v1/connect/oidc/keys || tail edge.log", keys)
         assert "404" in host.refused(f"curl -fsSk https://{address}/v1/status/leader")
         host.type("lictor snapshot save a.snap && lictor connect ca rotate-jwt-key -revoke")
+        new_keys = host.type("curl -s 127.0.0.1:8500/v1/connect/oidc/keys")
+        assert new_keys != keys
         host.type("lictor snapshot restore a.snap && lictor cluster stop && lictor cluster start")
-        host.until("curl -s 127.0.0.1:8500/v1/connect/oidc/keys", keys)
+        host.until("curl -s 127.0.0.1:8500/v1/connect/oidc/keys", new_keys)
         logs = "".join(path.read_text() for path in host.home.glob(".local/state/lictor/logs/*"))
         assert "published a key" in logs and "Traceback" not in logs and "PRIVATE KEY" not in logs

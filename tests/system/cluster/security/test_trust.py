@@ -1,0 +1,103 @@
+"""The mesh's root is replaced and revoked, and a deleted peering ends on both sides."""
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.netns import Network
+from tests.support.tools import need_program
+from tests.support.waiting import until
+from tests.system.cluster.security.machines import Machine, invite
+from tests.system.cluster.security.test_generations import connect_peers
+from tests.system.cluster.security.test_second_day import APPLICATION, Calls
+
+pytestmark = [pytest.mark.timeout(600)]
+STOLEN_CALL = "curl -sSk -m 5 --cert stolen.pem https://{}:21000/"
+
+
+def list_roots(machine):
+    return [root["ID"] for root in json.loads(machine.get("/v1/connect/ca/roots"))["Roots"]]
+
+
+def start_sidecar(machine, service, flags):
+    machine.type(f"lictor services register -name={service} {flags}")
+    machine.type(f"nohup lictor connect envoy -sidecar-for {service} >{service}.log 2>&1 &")
+
+
+def signal_agent(machine, name):
+    machine.type(f"kill -{name} $(cat .local/state/lictor/agent.pid)")
+
+
+def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
+    need_program("curl"), need_program(str(Path(sys.executable).with_name("envoy")))
+    with Network() as network:
+        server, far, callee, outside = (Machine(network, name, tmp_path) for name in ("a", "far", "callee", "outside"))
+        server.type("lictor cluster init && lictor intention create web api")
+        far.type(f"lictor cluster init -datacenter=dc2 {invite(server, '-server')}")
+        callee.type(f"lictor cluster join {invite(server, '-service=api')}")
+        outside.type(f"lictor cluster join {invite(server, '-no-gossip')}")
+        callee.type(APPLICATION)
+        start_sidecar(callee, "api", "-port=8000 -sidecar")
+        start_sidecar(far, "web", "-upstream=api:9191:dc1")
+        server.type("lictor services register -name=never-started -port=1 -sidecar")
+        far.until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
+        leaf = json.loads(server.get("/v1/agent/connect/ca/leaf/web"))
+        server.write("stolen.pem", leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+        stolen_call = STOLEN_CALL.format(callee.host.address)
+        server.type("lictor snapshot save before.snap")
+        calls = Calls(far)
+        network.undo.callback(calls.stop)
+
+        assert "Only the active root" in server.type("lictor connect ca revoke")
+        assert "stays trusted" in far.type(f"lictor connect ca rotate -token={server.token}")
+        assert len(list_roots(server)) == 2 and "Directory listing" in server.type(stolen_call)
+        assert "no proxy trusts them any more" in server.type("lictor connect ca rotate -revoke")
+        server.refused(stolen_call)
+        assert len(roots := list_roots(server)) == 1 and list_roots(far) == roots
+        server.type("lictor snapshot restore before.snap && lictor connect status -wait -skip-disconnected")
+        assert list_roots(server) == roots
+        server.refused(stolen_call)
+        calls.stop()
+        assert calls.successes > 50 and calls.failures == []
+
+        # Two agents and a datacenter miss a revocation, and the leader restarts during it.
+        for machine in (far, callee, outside):
+            signal_agent(machine, "STOP")
+        server.type("timeout 3 lictor connect ca rotate -revoke -wait=1h; lictor cluster stop && lictor cluster start")
+        assert "stays trusted until" in server.until("lictor check", "dc2, which is not responding")
+        assert len(list_roots(server)) == 2
+        assert "may still be trusted by 1 proxy in dc1; dc2" in server.refused("lictor connect ca revoke -wait=0")
+        assert len(roots := list_roots(server)) == 1
+        for machine in (far, callee, outside):
+            signal_agent(machine, "CONT")
+        for machine in (callee, outside):
+            machine.until(f"lictor kv put -token={server.token} back yes", "Success", 120)
+        until(lambda: "revoked" not in server.run("lictor check")[1], 120)
+        assert list_roots(far) == roots
+        far.until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
+
+
+def test_a_peer_learns_of_a_deletion_that_it_has_missed(tmp_path):
+    with Network() as network:
+        east, west, copy = (Machine(network, name, tmp_path) for name in ("east", "west", "copy"))
+        east.type("lictor cluster init"), west.type("lictor cluster init")
+        connect_peers(east, west)
+        west.type(f"lictor snapshot save {tmp_path}/a.snap")
+        copy.type(f"lictor cluster init -restore={tmp_path}/a.snap && lictor peering delete -name=peer")
+
+        # The deletion of a peering that is established again must not end the new one.
+        west.type("lictor peering delete -name=peer")
+        east.until("lictor peering read -name=peer", "TERMINATED")
+        connect_peers(east, west)
+        until(lambda: "peer" not in west.type("lictor check"))
+        assert "ACTIVE" in east.type("lictor peering read -name=peer")
+
+        east.power_off()
+        west.type("lictor peering delete -name=peer && lictor cluster stop && lictor cluster start")
+        west.until("lictor check", "has not been reached: peer")
+        east.type("lictor cluster start")
+        east.until("lictor peering read -name=peer", "TERMINATED")
+        until(lambda: "peer" not in west.type("lictor check"))
+        assert "has not been reached: peer" in copy.type("lictor check")
