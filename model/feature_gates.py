@@ -95,5 +95,10 @@ FEATURES: Final = {
     ),
 }
 GATES_AS_IN_CONSUL: Final = tuple(name for name, feature in FEATURES.items() if feature.is_as_in_consul)
+GATES_OF_THIS_RELEASE: Final = (
+    *(FULL_EXPORTS, IMPORTS_FOR_WRITERS, INHERIT_EXPOSED_PATHS, NARROW_EXTENSIONS),
+    *(SHARED_EXPORTS, STRICT_EXTENSIONS, STRICT_INTENTIONS),
+)
+"""The gates that the previous release lacks."""
 GATES_OF_PROXIES: Final = (STRICT_INTENTIONS, NARROW_EXTENSIONS)
 """The gates that only proxies obey, and that count as enabled as long as a server of Consul leads."""

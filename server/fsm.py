@@ -40,6 +40,7 @@ from model.structs.txn import TxnRequest
 from server.changes.history import ChangeHistory
 from server.failed_commands import FailedCommands
 from server.raft.chunking import encode_chunk
+from server.raft.errors import NewerData
 from server.state import quotas, stash, txn
 from server.state.catalog_tables import ANY_CHANGE
 from server.state.consul_commands.table import CONSUL_COMMANDS
@@ -163,7 +164,7 @@ class Fsm:
             history.resume(store)
         try:
             result = self._apply_command(index, command)
-        except RpcError:
+        except (RpcError, NewerData):
             store.journal.rollback()
             raise
         except WireError as error:
@@ -260,7 +261,10 @@ class Fsm:
         self._install_store(store)
 
     def decode(self, source: BinaryIO) -> tuple[Store, dict[str, Any]]:
-        """Return a new store from a snapshot's records, and their header; may run in a thread. Raises RpcError."""
+        """Return a new store from a snapshot's records, and their header; may run in a thread.
+
+        Raises RpcError, NewerData.
+        """
         store = Store(self.store.watches, self.store.clock)
         store.is_dismantled_when_dropped = True
         try:

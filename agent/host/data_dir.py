@@ -10,6 +10,7 @@ import uuid
 from pathlib import Path
 
 from agent.config.settings import Config, ConfigError
+from agent.host.data_format import require_known_format
 from model.durable_files import make_directory, write_atomically
 from model.go.errors import go_text
 from server.raft.storage.directory import raft_directory
@@ -31,6 +32,8 @@ class DataDir:
         self.path = Path(config.data_dir) if config.data_dir and not config.dev else None
         self._lock = _lock_directory(self.path) if self.path is not None else -1
         try:
+            if self.path is not None:
+                require_known_format(self.path)
             if self.path is not None and config.server:
                 problem = check_offline_time(self.path, config.server_rejoin_age_max)
                 if problem:

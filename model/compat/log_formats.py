@@ -29,3 +29,21 @@ class LogFormat(IntEnum):
 
 
 CURRENT_FORMAT = max(LogFormat)
+USED_PREFIX = "lictor-format/"
+"""With a format's number, a slash and the name of a feature: the system metadata that says that it has been used.
+
+Its value is the release. Servers of 0.9 and later stop at such a row if they lack the format.
+"""
+
+
+def name_release(log_format: LogFormat) -> str:
+    """Return the release that has introduced a format, such as 0.9."""
+    return log_format.name.removeprefix("RELEASE_").replace("_", ".")
+
+
+def describe_newer_data(what: str, release: str) -> str:
+    """Return why data are refused."""
+    return (
+        f"the data need lictor {release[:20]} or later, because they have had {what[:200]}, which this release would "
+        "damage. Nothing was changed. Install that release again, or return with a snapshot from before the upgrade"
+    )

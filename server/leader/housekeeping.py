@@ -23,7 +23,7 @@ from server.endpoints.operator.feature_gates import set_consuls_defaults, set_ne
 from server.endpoints.operator.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
 from server.query.context import Context
-from server.query.writes import propose
+from server.query.writes import propose, write_metadata
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")
@@ -75,7 +75,7 @@ class Housekeeping:
                     # The creation of a session may have timed out here, and succeeded nevertheless.
                     context.session_timers.add_missing(context.fsm.store.sessions.rows)
                     await self.reap_tombstones(now)
-                    await self._mark_upgrade()
+                await self._mark_upgrade()
                 await self.expire_keys()
             except (RaftError, RpcError) as error:
                 log.warning("a periodic task of the leader failed, will retry: error=%s", error)
@@ -95,11 +95,13 @@ class Housekeeping:
         await self._mark_upgrade()
 
     async def _mark_upgrade(self) -> None:
-        """Write the marker that changes the meaning of commands, once all servers know it."""
+        """Write the marker that changes the meaning of commands, once all servers know it, and for as long."""
         context = self._context
         known = {member.id for member in context.server_members()}  # Gossip may be slower than an election.
         knows_all = all(server.id in known for server in context.raft.servers)
-        if knows_all and not find_older_servers(context, LogFormat.RELEASE_0_9):
+        if find_older_servers(context, LogFormat.RELEASE_0_9):
+            await write_metadata(context, EXACT_BOOLEANS, "")
+        elif knows_all:
             await self._set_marker(EXACT_BOOLEANS, "true")
 
     async def _set_marker(self, key: str, value: str) -> None:

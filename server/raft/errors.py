@@ -118,3 +118,7 @@ class Diverged(InvariantBroken):
             f"the leader's entry {index} differs from the one committed on this server, so this server's data belongs "
             f"to a different history, such as from before a recovery. {BEGIN_ANEW}"
         )
+
+
+class NewerData(RaftError):
+    """A later release has stored something that this one would damage. It is never the result of a command."""

@@ -7,6 +7,7 @@ import msgspec
 
 from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
+from model.compat.log_formats import CURRENT_FORMAT, USED_PREFIX, describe_newer_data
 from model.errors import RpcError
 from model.go.json import JsonError, decode_json
 from model.names import NodeName
@@ -25,6 +26,7 @@ from model.structs.operator import (
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
+from server.raft.errors import NewerData
 
 COORDINATES = "coordinates"
 RETENTION = "lictor-retention"
@@ -121,6 +123,13 @@ class Autopilot:
         return True
 
 
+def _require_known_format(row: SystemMetadataEntry) -> None:
+    """Raise NewerData for the row that precedes the first use of a later release's feature."""
+    number, _, what = row.key.removeprefix(USED_PREFIX).partition("/")
+    if row.key.startswith(USED_PREFIX) and number.isdecimal() and int(number) > CURRENT_FORMAT:
+        raise NewerData(describe_newer_data(what, row.value))
+
+
 class Metadata:
     """System metadata: markers of the cluster's migrations, and documents that configuration entries were made from."""
 
@@ -139,6 +148,7 @@ class Metadata:
         return [Record(CommandType.SYSTEM_METADATA, SystemMetadataEntry, self.rows.snapshot, self._load)]
 
     def _load(self, row: SystemMetadataEntry) -> None:
+        _require_known_format(row)
         self.rows.put(row)
         self._indexes.raise_to(row.modify_index, METADATA)
 
@@ -171,6 +181,7 @@ class Metadata:
         if request.entry is None:
             raise RpcError("missing system metadata entry")
         if request.op == "upsert":
+            _require_known_format(request.entry)
             old = self.rows.get(request.entry.key)
             created = old.create_index if old else index
             self.rows.put(msgspec.structs.replace(request.entry, create_index=created, modify_index=index))

@@ -21,6 +21,7 @@ _FAMILIES = (
     "namespace",
     "operator",
     "traffic",
+    "upgrade",
 )
 
 COMMANDS: dict[str, Command] = {}

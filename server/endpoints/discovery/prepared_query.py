@@ -30,7 +30,7 @@ from model.structs.queries import (
     PreparedQuerySpecificRequest,
     ServiceQuery,
 )
-from server.compat.older_servers import require_current_servers
+from server.compat.older_servers import record_use, require_current_servers
 from server.endpoints.discovery.failover import execute_failover
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.discovery.sameness import expand_query, lacks_groups_and_namespaces, require_members
@@ -45,6 +45,7 @@ from server.state.query_templates import check_expressions
 from server.state.store import Store
 
 REDACTED = "<hidden>"
+_EXPRESSIONS = "templates with operators or literals"
 
 
 @write("PreparedQuery.Apply")
@@ -86,13 +87,15 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
             _check_definition(query)
             query = _assign_namespace(context, args, query)
             if has_expressions := check_expressions(query):
-                require_current_servers(context, "templates with operators or literals", LogFormat.RELEASE_0_9)
+                require_current_servers(context, _EXPRESSIONS, LogFormat.RELEASE_0_9)
         except RpcError as error:
             raise error.prefixed("Invalid prepared query: ") from None
     elif args.op != "delete":
         raise RpcError(f"Unknown prepared query operation: {args.op}")
     try:
         _check_session(context, args, query)
+        if has_expressions:
+            await record_use(context, _EXPRESSIONS, LogFormat.RELEASE_0_9)
         request = msgspec.structs.replace(args, query=query, token="", namespace="", has_expressions=has_expressions)
         await propose(context, CommandType.PREPARED_QUERY, request, () if args.op == "delete" else [query])
     except RpcError as error:

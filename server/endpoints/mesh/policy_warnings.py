@@ -36,7 +36,7 @@ log = logging.getLogger("lictor.leader")
 MAX_WARNINGS = 100
 
 
-class _Found(NamedTuple):
+class Found(NamedTuple):
     """A warning, and the entries that its reader must be allowed to read."""
 
     warning: PolicyWarning
@@ -66,8 +66,8 @@ class PolicyWarningLog:
             log.warning("a policy admits more than it seems to: problem=%r advice=%r", warning.text, warning.advice)
 
 
-async def _find_warnings(store: Store) -> list[_Found]:
-    searches = (_find_open_egress, _find_overridden_intentions, _find_missed_services)
+async def _find_warnings(store: Store) -> list[Found]:
+    searches = (find_open_egress, _find_overridden_intentions, _find_missed_services)
     return list(dict.fromkeys([item for search in searches async for item in search(store)]))
 
 
@@ -78,7 +78,8 @@ async def _list_sidecars(store: Store) -> AsyncIterator[NodeService]:
             yield instance.service
 
 
-async def _find_open_egress(store: Store) -> AsyncIterator[_Found]:
+async def find_open_egress(store: Store) -> AsyncIterator[Found]:
+    """Yield the policies whose `Egress` drops the `registry-only` of a less specific one."""
     entries, _ = store.config_entries.list_kind(EntryKind.WORKLOAD_POLICY, None, store.namespaces.every)
     entries = [entry for entry in entries if entry.egress is not None]
     mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")
@@ -90,10 +91,10 @@ async def _find_open_egress(store: Store) -> AsyncIterator[_Found]:
             specific, general = keys = tuple(map(key_of, pair))
             text = f"{specific} lets transparent proxies call outside the mesh, although {general} says registry-only"
             advice = "Set its Egress.OutboundPolicy, or its Sidecar's outboundTrafficPolicy: it inherits neither."
-            yield _Found(PolicyWarning(text, advice), keys)
+            yield Found(PolicyWarning(text, advice), keys)
 
 
-async def _find_overridden_intentions(store: Store) -> AsyncIterator[_Found]:
+async def _find_overridden_intentions(store: Store) -> AsyncIterator[Found]:
     if not store.config_entries.list_kind(EntryKind.WORKLOAD_POLICY, None, store.namespaces.every)[0]:
         return
     for service in sorted({sidecar.destination async for sidecar in _list_sidecars(store)}, key=str):
@@ -112,10 +113,10 @@ async def _find_overridden_intentions(store: Store) -> AsyncIterator[_Found]:
                 overridden = "its denial for all services" if is_wide_denial else "its intention's permissions or JWT"
                 text = f"{key_of(policy)} lets {source} call {service} regardless of {overridden}"
                 advice = "Narrow the policy, or write the restriction as a policy that denies."
-                yield _Found(PolicyWarning(text, advice), (_intentions_key(service),))
+                yield Found(PolicyWarning(text, advice), (_intentions_key(service),))
 
 
-async def _find_missed_services(store: Store) -> AsyncIterator[_Found]:
+async def _find_missed_services(store: Store) -> AsyncIterator[Found]:
     documents, prefix = dict[Reference, StoredDocument](), f"{DOCUMENTS}[{json.dumps(FILES)},"
     for row in store.metadata.list_all(None)[0]:
         await checkpoint()
@@ -125,7 +126,7 @@ async def _find_missed_services(store: Store) -> AsyncIterator[_Found]:
     async for reference, named, other in find_shared_labels(store, documents):
         text = f"{reference} applies only to the service {named}, not to {other}, which has the label that it selects"
         advice = "Write the document once more for each service with that label."
-        yield _Found(PolicyWarning(text, advice), tuple(_intentions_key(ServiceRef(name)) for name in (named, other)))
+        yield Found(PolicyWarning(text, advice), tuple(_intentions_key(ServiceRef(name)) for name in (named, other)))
 
 
 def _intentions_key(service: ServiceRef) -> EntryKey:

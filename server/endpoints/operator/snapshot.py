@@ -37,7 +37,7 @@ from server.endpoints.operator.restored_keys import capture_keys, keep_keys
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
-from server.raft.errors import RaftError
+from server.raft.errors import NewerData, RaftError
 from server.raft.hashicorp.snapshot_records import translate_records
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
 from server.state import stash
@@ -170,7 +170,10 @@ def _read_archive(
     with state, io.BytesIO() as translated:
         translate_records(state, translated)  # Consul may have written it.
         records = translated.getvalue()
-    store, _ = context.fsm.decode(io.BytesIO(records))
+    try:
+        store, _ = context.fsm.decode(io.BytesIO(records))
+    except NewerData as error:
+        raise RpcError(f"failed to restore snapshot: {error}") from None
     if any(kind == CommandType.INTENTION for kind, _ in store.unknown_records):
         raise RpcError(
             "the snapshot has intentions in the format of Consul 1.8 or earlier, which would be lost: "

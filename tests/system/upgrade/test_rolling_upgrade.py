@@ -2,7 +2,8 @@
 
 Three servers and two client agents have TLS, access control that denies by default, and a gossip key. One client has
 services with proxies, which keep running the old program; the other gets requests all the time. From the last
-release without namespaces, an operator tries to create the first one at each stage.
+release without namespaces, an operator tries to create the first one at each stage. The cluster returns to the
+latest release afterwards.
 """
 
 import shutil
@@ -131,6 +132,21 @@ def begin_to_use_namespaces(servers: list[Agent], host: Agent, client: Agent, se
     return load
 
 
+def go_back(servers: list[Agent], host: Agent, client: Agent, services: Mesh, old: tuple[str, ...]) -> Load:
+    """Return to the previous release in place, under load; return the load."""
+    assert client.cli("upgrade", "check", "-back").returncode == 0
+    replace(client, old)
+    client.until(lambda: len(client.json("GET", "/v1/catalog/nodes")) == 5)
+    load = Load(client, {"call": services.call}, prefix="load/back")
+    with load.running():
+        replace(host, old)
+        host.until(lambda: len(host.json("GET", "/v1/catalog/nodes")) == 5)
+        upgrade_servers(servers, old, client, load, lambda: None)
+    services.intend("deny")
+    services.intend("allow")
+    return load
+
+
 @pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.long), "this"])
 def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
@@ -185,6 +201,8 @@ def test_a_cluster_keeps_working_while_it_is_upgraded(
                     client.until(lambda: len(client.json("GET", "/v1/catalog/nodes")) == 5)
                     last.go_on()
                 loads = [load, last]
+                if release == LATEST:
+                    loads.append(go_back(servers, host, client, services, old))
                 if tries_namespaces:
                     loads.append(begin_to_use_namespaces(servers, host, client, services))
             with capsys.disabled():

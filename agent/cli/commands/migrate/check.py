@@ -32,10 +32,11 @@ from agent.cli.commands.migrate.findings import (
     exit_code,
 )
 from agent.cli.commands.migrate.manifests import are_manifests, read_cluster, read_manifests
+from agent.cli.commands.migrate.report import print_findings, to_rows
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.snapshots.files import download
-from agent.cli.terminal import printable, printable_lines
+from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, join_path
 from mesh.intentions import WILDCARD
@@ -88,15 +89,15 @@ def check(flags: Flags) -> int:
     code = exit_code(findings)
     losses = _find_losses(flags) if "Program" in consul_info else []
     if flags["format"] == "json":
-        report = {"Ready": code == 0, "Consul": consul_info, "Findings": _to_rows(findings)}
-        print(json.dumps(report | ({"Back": _to_rows(losses)} if losses else {}), indent=4))
+        report = {"Ready": code == 0, "Consul": consul_info, "Findings": to_rows(findings)}
+        print(json.dumps(report | ({"Back": to_rows(losses)} if losses else {}), indent=4))
         return code
     for name, value in consul_info.items():
         print(f"{name + ':':<13}{printable(str(value))}")
-    _print_findings(findings, _TITLES)
+    print_findings(findings, _TITLES)
     if losses:
         print("\nFor a return to Consul, which decides the exit code only with -back:")
-        _print_findings(losses, _RETURN_TITLES)
+        print_findings(losses, _RETURN_TITLES)
     print(f"\n{'For the move to lictor: ' if losses else ''}{_VERDICTS[code]}")
     return code
 
@@ -118,11 +119,11 @@ def _check_kubernetes(flags: Flags) -> int:
         "Install": " ".join(("lictor kubernetes manifests", *review.flags)),
     }
     if flags["format"] == "json":
-        print(json.dumps({"Ready": code == 0, "Kubernetes": summary, "Findings": _to_rows(findings)}, indent=4))
+        print(json.dumps({"Ready": code == 0, "Kubernetes": summary, "Findings": to_rows(findings)}, indent=4))
         return code
     for name, value in summary.items():
         print(f"{name + ':':<13}{value}")
-    _print_findings(findings, _TITLES)
+    print_findings(findings, _TITLES)
     print(f"\n{_VERDICTS[code]}")
     return code
 
@@ -134,9 +135,9 @@ def _check_return(flags: Flags) -> int:
     losses = _find_losses(flags)
     code = exit_code(losses)
     if flags["format"] == "json":
-        print(json.dumps({"Ready": code == 0, "Findings": _to_rows(losses)}, indent=4))
+        print(json.dumps({"Ready": code == 0, "Findings": to_rows(losses)}, indent=4))
     else:
-        _print_findings(losses, _RETURN_TITLES)
+        print_findings(losses, _RETURN_TITLES)
         print(f"\n{_RETURN_VERDICTS[code]}" if losses else "Consul 1.16 supports all of this state.")
     return code
 
@@ -157,21 +158,6 @@ def _find_losses(flags: Flags) -> list[Finding]:
         return [Finding(UNKNOWN, "snapshot", go_text(error))]
     except (ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
         return [Finding(UNKNOWN, "snapshot", f"cannot be read: {error}")]
-
-
-def _to_rows(findings: list[Finding]) -> list[dict[str, str]]:
-    return [{key.capitalize(): value for key, value in finding._asdict().items()} for finding in findings]
-
-
-def _print_findings(findings: list[Finding], titles: dict[str, str]) -> None:
-    for level, title in titles.items():
-        matching = [finding for finding in findings if finding.level == level]
-        if matching:
-            print(f"\n{title}")
-        for finding in matching:
-            print(f"  {printable(finding.subject)}: {printable_lines(finding.text)}")
-            if finding.advice:
-                print(f"      {finding.advice}")
 
 
 def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]:

@@ -14,6 +14,7 @@ ELSEWHERE = {
     **{name: "tests/system/cluster/security/test_invitations.py" for name in COMMANDS if name.startswith("cluster ")},
     **dict.fromkeys(("cluster backup", "cluster operator"), "tests/system/cluster/security/test_second_day.py"),
     "cluster promote": "tests/system/cluster/security/test_generations.py",
+    "upgrade check": "tests/system/upgrade/test_return.py",
     "ui": "tests/system/ui/test_access.py",
     "connect drain": "tests/system/mesh/live/test_failing_instances.py",
     "connect grpc": "tests/system/mesh/proxyless/test_command.py",

@@ -1,0 +1,1 @@
+"""A careless operator performs the procedures of the manual in random order."""
