@@ -123,8 +123,9 @@ def test_the_way_back_by_a_snapshot_works_as_written(tmp_path):
             machine.type("lictor cluster stop")
             machine.install("")
             machine.type("lictor cluster start")
+        first.until("lictor kv put a after", "Success")
         first.until(
-            "lictor kv put a after && lictor operator feature set strict-intentions enabled; lictor upgrade check -back",
+            "lictor operator feature set strict-intentions enabled; lictor upgrade check -back",
             "strict",
         )
 

@@ -75,7 +75,7 @@ def rotate_root(cluster):
 
 
 def rehearse(cluster):
-    """A snapshot that allows the intruder is restored on the spare host, with the name and address of one that is off."""
+    """A snapshot that allows the intruder is restored on the spare host, at the address of one that is off."""
     spare, asleep, own = cluster.spare, cluster.asleep, cluster.addresses[cluster.spare]
     if asleep is not None:
         address = cluster.addresses[asleep]
