@@ -11,6 +11,8 @@ END_OF_STEPS = "### While releases are mixed"
 """What follows this heading is about earlier releases."""
 TYPISTS = ("conftest", "test_deb", "test_image", "test_installation", "test_vagrantfile")
 """The modules in `tests/system/deploy` that type them; `.ci/run` has those that run tests themselves."""
+RETURNS = ("upgrade/test_return.py", "cluster/careless/procedures.py")
+"""The modules in `tests/system` that type the ways back."""
 NO_COMMANDS = {"python3 (<< 3.16)"}
 _COMMAND = re.compile(r"(?:[a-z./][\w./-]*) (?![={]).*")
 
@@ -24,13 +26,15 @@ def list_commands(page):
 
 
 def list_strings(module):
-    tree = ast.parse((ROOT / f"tests/system/deploy/{module}.py").read_text())
+    tree = ast.parse((ROOT / "tests/system" / module).read_text())
     docstrings = {node.value for node in ast.walk(tree) if isinstance(node, ast.Expr)}
     return [str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant) and node not in docstrings]
 
 
 def test_every_command_is_typed():
-    typed = [text for module in TYPISTS for text in list_strings(module)]
+    typed = [text for module in TYPISTS for text in list_strings(f"deploy/{module}.py")]
+    typed += [text for module in RETURNS for text in list_strings(module)]
+    typed += code_blocks("docs/upgrading.md", "console")  # By test_return.py.
     typed += [line.partition("#")[0] for line in (ROOT / ".ci/run").read_text().splitlines()]
     typed += code_blocks("docs/cluster.md", "console")[:1]  # By test_invitations.py, on four hosts.
     commands = {command.removesuffix(" [DIRECTORY]") for page in PAGES for command in list_commands(page)} - NO_COMMANDS

@@ -197,7 +197,8 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
     can_unstash = not find_older_servers(context, LogFormat.RELEASE_0_8)
     membership = capture_membership(context)
     caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
-    keys, management_secret = capture_keys(context.fsm.store, context.ca.is_secondary), context.management_secret
+    is_secondary = context.primary_datacenter != context.datacenter
+    keys, management_secret = capture_keys(context.fsm.store, is_secondary), context.management_secret
 
     def adapt(store: Store, meta: ArchiveMeta) -> bool:
         has_kept_keys = keep_keys(store, keys)

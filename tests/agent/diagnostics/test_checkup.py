@@ -23,7 +23,15 @@ from tests.agent.diagnostics.members import CLIENT, server
 
 def expiring(name, not_after, **more):
     return TrustFacts(
-        [Expiry("agent-certificate", name, not_after, advice="Replace it, then `lictor reload`.", **more)]
+        [
+            Expiry(
+                "agent-certificate",
+                name,
+                not_after,
+                advice="Replace it (`lictor tls cert create`), and `lictor reload`.",
+                **more,
+            )
+        ]
     )
 
 

@@ -9,19 +9,17 @@ import pytest
 from cryptography.x509 import DNSName, SubjectAlternativeName
 
 from mesh.identity import certificates
-from mesh.naming import ServerIdentity, ServiceIdentity
+from mesh.naming import ServerIdentity
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
+from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest
 from server.certificate_authority import authority as module
 from server.certificate_authority.authority import CertificateAuthority
 from server.certificate_authority.builtin import provider_id
 from server.certificate_authority.settings import parse_config
+from tests.server.certificate_authority.leaves import DEFAULTS, leaf, signed_by
 from tests.server.endpoints.fake import FakeServer
 from tests.support.tools import VECTORS
-
-DEFAULTS = "fb:50:9b:45:1a:65:15:c1:68:57:73:5f:da:cd:b8:0d:0f:e2:26:eb:68:66:43:11:85:9d:67:a9:7a:56:9c:b9"
-"""The ID that Consul gives to the state of a provider without settings."""
 
 
 def authority(server: FakeServer) -> CertificateAuthority:
@@ -29,18 +27,6 @@ def authority(server: FakeServer) -> CertificateAuthority:
         return await server.raft.propose(encode_command(CommandType(kind), request))
 
     return CertificateAuthority("dc1", lambda: server.store, apply, server.uuid)
-
-
-async def leaf(ca: CertificateAuthority) -> str:
-    identity = ServiceIdentity(ca.trust_domain, "default", "dc1", "web")
-    request = certificates.create_request(certificates.generate_key(), identity)
-    return (await ca.sign(request, lambda _: None)).cert_pem
-
-
-def signed_by(pem: str, root: CARoot) -> bool:
-    issuer = certificates.load_certificate(root.root_cert)
-    certificates.load_certificate(pem).verify_directly_issued_by(issuer)
-    return True
 
 
 def test_the_provider_state_has_consuls_id() -> None:

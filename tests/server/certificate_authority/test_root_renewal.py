@@ -18,8 +18,8 @@ from server.expiries import list_expiries
 from server.leader.root_revocation import RootRevocation
 from server.spiffe.rows import read_jwt_keys
 from server.state.revocations import ROOTS_KEY, read_revocation
+from tests.server.certificate_authority.leaves import DEFAULTS, leaf, signed_by
 from tests.server.certificate_authority.mesh_server import MeshServer
-from tests.server.certificate_authority.test_authority import DEFAULTS, leaf, signed_by
 
 
 @pytest.fixture

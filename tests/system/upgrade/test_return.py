@@ -12,8 +12,8 @@ from agent.config.version import PACKAGES
 from tests.support.netns import Network
 from tests.support.process import Agent
 from tests.support.tools import ROOT
+from tests.system.cluster.security.guides import read_commands
 from tests.system.cluster.security.machines import Machine, find_commands
-from tests.system.cluster.security.test_second_day import read_commands
 from tests.system.upgrade.releases import RELEASES, checkout, program
 
 pytestmark = pytest.mark.timeout(600)

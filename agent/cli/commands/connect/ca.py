@@ -65,9 +65,11 @@ def set_ca_config(flags: Flags) -> int:
 def _find_active_root(api: ApiClient) -> dict[str, Any]:
     """Return the active root; nothing while there is none."""
     try:
-        return next((root for root in api.get("/v1/connect/ca/roots")["Roots"] if root["Active"]), {})
+        reply = api.get("/v1/connect/ca/roots")
     except ApiError:
         return {}
+    roots = reply.get("Roots") if isinstance(reply, dict) else None
+    return next((root for root in roots or () if root["Active"]), {})
 
 
 def _report_root(before: dict[str, Any], after: dict[str, Any], settings: object) -> None:

@@ -7,7 +7,7 @@ ABOUT_THE_CLUSTER = (
     *("acl bootstrap", "acl set-agent-token", "catalog datacenters", "check", "connect ca", "debug"),
     *("force-leave", "info", "join", "keyring", "leave", "members", "migrate", "monitor", "namespace", "operator"),
     *("peering", "reload", "rtt", "services exported-services", "services imported-services", "snapshot restore"),
-    *("cluster", "dashboard", "services balance", "troubleshoot", "ui"),
+    *("cluster", "dashboard", "services balance", "troubleshoot", "ui", "upgrade"),
 )
 """Commands and groups about what all namespaces share."""
 WITH_THEIR_OWN_FLAG = ("limit", "snapshot save", "top")

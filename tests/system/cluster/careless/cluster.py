@@ -12,8 +12,8 @@ import time
 
 from tests.support.netns import SUBNET
 from tests.support.waiting import until
+from tests.system.cluster.security.guides import APPLICATION
 from tests.system.cluster.security.machines import Machine, find_commands, invite
-from tests.system.cluster.security.test_second_day import APPLICATION
 from tests.system.upgrade.releases import RELEASES
 
 PREVIOUS = list(RELEASES)[-1]
@@ -129,11 +129,11 @@ class Cluster:
         """Return a server that is running."""
         return self.random.choice([server for server in self.servers if server not in (self.asleep, *besides)])
 
-    def compose_join(self, machine, server=None):
+    def compose_join(self, machine, server=None, flags=""):
         roles = {self.caller: "-service=web -service=intruder", self.callee: "-service=api", self.outside: "-no-gossip"}
         role = "-server" if machine in self.servers else ""
         server = server or self.pick_server(machine)
-        invitation = until(lambda: try_invite(server, role or roles.get(machine, "")), PATIENCE)
+        invitation = until(lambda: try_invite(server, f"{role or roles.get(machine, '')} {flags}"), PATIENCE)
         return f"lictor cluster join {role} {invitation}"
 
     def save(self):

@@ -121,7 +121,7 @@ def rebuild(cluster):
         cluster.type(first, "lictor cluster promote")
     for server in cluster.servers:
         if server is not first:
-            cluster.type(server, cluster.compose_join(server, first))
+            cluster.type(server, cluster.compose_join(server, first, "-replace"))
     cluster.type(first, "lictor cluster promote")
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.netns import Network
 from tests.support.waiting import until
+from tests.system.cluster.security.guides import connect_peers
 from tests.system.cluster.security.machines import Machine, find_commands, invite
 
 pytestmark = [pytest.mark.timeout(600)]
@@ -17,12 +18,6 @@ LOG = "cat .local/state/lictor/logs/agent.log"
 
 def list_alive(machine, flags=""):
     return sorted(re.findall(r"^(\S+) .* alive ", machine.type(f"lictor members {flags}"), re.MULTILINE))
-
-
-def connect_peers(accepting, dialling, name="peer"):
-    token = accepting.type(f"lictor peering generate-token -name={name}").strip()
-    dialling.type(f"lictor peering establish -name={name} -peering-token={token}")
-    dialling.until(f"lictor peering read -name={name}", "ACTIVE")
 
 
 @pytest.mark.parametrize("hosts_release", ["", "5e77d02"])

@@ -19,8 +19,8 @@ from tests.support.netns import Network
 from tests.support.prometheus import Prometheus
 from tests.support.tools import need_program
 from tests.support.waiting import until
+from tests.system.cluster.security.guides import connect_peers
 from tests.system.cluster.security.machines import Machine
-from tests.system.cluster.security.test_generations import connect_peers
 
 CONFIG, DATA = ".config/lictor/agent.d", ".local/state/lictor"
 APPLICATION = """

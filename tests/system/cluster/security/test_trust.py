@@ -9,9 +9,8 @@ import pytest
 from tests.support.netns import Network
 from tests.support.tools import need_program
 from tests.support.waiting import until
+from tests.system.cluster.security.guides import APPLICATION, Calls, connect_peers
 from tests.system.cluster.security.machines import Machine, invite
-from tests.system.cluster.security.test_generations import connect_peers
-from tests.system.cluster.security.test_second_day import APPLICATION, Calls
 
 pytestmark = [pytest.mark.timeout(600)]
 STOLEN_CALL = "curl -sSk -m 5 --cert stolen.pem https://{}:21000/"
