@@ -83,6 +83,7 @@ READ_ARGS: list[tuple[str, dict[str, Any]]] = [
 SHARED = {
     "about nodes, servers or the CA": (
         *("Catalog.ListNodes", "Cluster.", "ConnectCA.", "Coordinate.", "FederationState.", "Operator."),
+        "Internal.Expiries",
     ),
     "about the whole cluster's exports, imports or namespaces": (
         *("Internal.Imported", "Internal.PeeredUpstreams", "Peering.List", "Peering.Read"),

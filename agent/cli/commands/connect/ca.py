@@ -65,10 +65,9 @@ def set_ca_config(flags: Flags) -> int:
 def _find_active_root(api: ApiClient) -> dict[str, Any]:
     """Return the active root; nothing while there is none."""
     try:
-        reply = api.get("/v1/connect/ca/roots")
+        roots = api.get("/v1/connect/ca/roots").get("Roots")
     except ApiError:
         return {}
-    roots = reply.get("Roots") if isinstance(reply, dict) else None
     return next((root for root in roots or () if root["Active"]), {})
 
 

@@ -92,7 +92,7 @@ def test_a_ca_configuration_may_begin_with_a_byte_order_mark(requests: Requests,
     file = tmp_path / "ca.json"
     file.write_text('{"Provider": "consul", "forcewithoutcrosssigning": false}', "utf-16")
     assert run(["connect", "ca", "set-config", f"-config-file={file}", "-force-without-cross-signing"]) == 0
-    assert requests[1][2] == {"Provider": "consul", "ForceWithoutCrossSigning": True}
+    assert requests[0][2] == {"Provider": "consul", "ForceWithoutCrossSigning": True}
 
 
 def test_keys_may_have_line_ends() -> None:
