@@ -57,6 +57,8 @@ def _diagnose_revocation(status: RevocationStatus) -> Finding:
     others = shorten(status.waiting_for or ["the proxies"])
     advice = "`lictor connect status -outdated` shows the proxies: reconnect them, or stop and deregister them."
     if status.is_removed:
+        if len(status.datacenters or ()) > 1:
+            advice += " If a datacenter is gone for good, `force-leave -wan` its servers, and repeat the revocation."
         return Finding(Result.WARNING, "certificates", f"a revoked root may still be trusted by {others}", advice)
     text = f"a revoked root stays trusted until {status.deadline.rfc3339()} at the latest, to wait for {others}"
     return Finding(Result.WARNING, "certificates", text, f"{advice} `lictor connect ca revoke -wait=0` ends that.")

@@ -63,7 +63,7 @@ class RevocationStatus(Wire, frozen=True):
     """Reply of `ConnectCA.RevocationStatus`, about the latest revocation.
 
     Its roots are removed once all proxies have new certificates, or at the `deadline`. It `is_confirmed` once all
-    proxies have learnt that, too. `waiting_for` says who has not.
+    registered proxies of the `datacenters` have learnt that, too. `waiting_for` says who has not.
     """
 
     root_ids: Annotated[list[str] | None, Name("RootIDs")] = None
@@ -71,6 +71,7 @@ class RevocationStatus(Wire, frozen=True):
     is_removed: bool = True
     is_confirmed: bool = True
     waiting_for: list[str] | None = None
+    datacenters: list[str] | None = None
 
 
 class RootProgressRequest(Wire, frozen=True):

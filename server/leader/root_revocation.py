@@ -62,7 +62,7 @@ class RootRevocation:
         revoked = [root_id for root_id in row.root_ids if root_id != active.id]  # An operator may have returned to one.
         is_removed = not any(root.id in revoked for root in context.fsm.store.connect_ca.roots)
         request = RootProgressRequest(active_id=active.id, removed_ids=revoked if is_removed else None)
-        datacenters = sorted({context.datacenter, *context.datacenters()})
+        datacenters = sorted({*row.datacenters, *context.datacenters()})
         obstacles = await asyncio.gather(*(self._find_obstacle(name, request) for name in datacenters))
         context.ca.revocation_waits = waits = list(filter(None, obstacles))
         if is_removed:

@@ -9,12 +9,16 @@ ROOTS_KEY, JWT_KEYS_KEY = "lictor-revoked-roots", "lictor-revoked-jwt-keys"
 
 
 class Revocation(msgspec.Struct, frozen=True):
-    """The latest revocation of a kind of keys. `requested_at` is in Unix nanoseconds, `deadline` in Unix seconds."""
+    """The latest revocation of a kind of keys. `requested_at` is in Unix nanoseconds, `deadline` in Unix seconds.
+
+    `datacenters` must confirm it. They are stored because a server that restarts forgets those that are silent.
+    """
 
     requested_at: int = 0
     root_ids: tuple[str, ...] = ()
     deadline: int = 0
     is_confirmed: bool = True
+    datacenters: tuple[str, ...] = ()
 
 
 def read_revocation(store: Store, key: str, watch: Watch | None = None) -> Revocation:

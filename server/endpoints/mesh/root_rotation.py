@@ -63,10 +63,19 @@ async def _record_revocation(context: Context, args: RootRotationRequest) -> Non
         store, now = context.fsm.store, context.now_nanoseconds()
         earlier = read_revocation(store, ROOTS_KEY)
         root_ids = {root.id for root in store.connect_ca.roots if not root.active}
+        datacenters = {context.datacenter, *context.datacenters()}
+        if not root_ids.isdisjoint(earlier.root_ids):  # The operator repeats or hurries a revocation.
+            datacenters.update(earlier.datacenters)
         if not earlier.is_confirmed:
             root_ids.update(earlier.root_ids)
         deadline = (now + (DEFAULT_WAIT if args.wait is None else args.wait)) // SECOND
-        row = Revocation(max(now, earlier.requested_at + 1), tuple(sorted(root_ids)), deadline, not root_ids)
+        row = Revocation(
+            requested_at=max(now, earlier.requested_at + 1),
+            root_ids=tuple(sorted(root_ids)),
+            deadline=deadline,
+            is_confirmed=not root_ids,
+            datacenters=tuple(sorted(datacenters)),
+        )
         context.ca.revocation_waits = []
         await write_metadata(context, ROOTS_KEY, encode_revocation(row))
     log.info("revoking the mesh's earlier roots: roots=%d", len(root_ids))
@@ -83,10 +92,16 @@ def _describe_revocation(context: Context) -> RevocationStatus:
     store = context.fsm.store
     row = read_revocation(store, ROOTS_KEY)
     if not row.root_ids:
-        return RevocationStatus([], waiting_for=[])
+        return RevocationStatus([], waiting_for=[], datacenters=[])
     is_removed = not any(root.id in row.root_ids and not root.active for root in store.connect_ca.roots)
-    waits = [] if row.is_confirmed else context.ca.revocation_waits
-    return RevocationStatus(list(row.root_ids), GoTime.from_unix(row.deadline), is_removed, row.is_confirmed, waits)
+    return RevocationStatus(
+        root_ids=list(row.root_ids),
+        deadline=GoTime.from_unix(row.deadline),
+        is_removed=is_removed,
+        is_confirmed=row.is_confirmed,
+        waiting_for=[] if row.is_confirmed else context.ca.revocation_waits,
+        datacenters=list(row.datacenters),
+    )
 
 
 @write("ConnectCA.RootProgress")

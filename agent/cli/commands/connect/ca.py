@@ -130,6 +130,8 @@ def _await_revocation(api: ApiClient, wait: int) -> int:
             f"The earlier roots {state} {shown or 'the servers'}.\n"
             "The leader goes on; `lictor check` and `lictor connect status -outdated` show what is left."
         )
-    print("The earlier roots are revoked, and no proxy trusts them any more. Open connections stay.")
+    datacenters = printable(", ".join(status["Datacenters"]))
+    print(f"The earlier roots are revoked, and no registered proxy in {datacenters} trusts them any more.")
+    print("Open connections stay; restart a proxy to end them.")
     print("Save a new snapshot: a cluster that is rebuilt from an older one has its roots.")
     return 0

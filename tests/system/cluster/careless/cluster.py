@@ -169,6 +169,8 @@ class Cluster:
             until(succeeds, PATIENCE)
         except AssertionError:
             raise AssertionError(f"{machine.name}$ {line}\n{outputs[-1][1]}") from None
+        if len(outputs) > 1:
+            print(f"    {machine.name}: {line[:30]}: failed {len(outputs) - 1} times, first with {outputs[0][1]!r}")
         if self.random.random() < 0.3:
             run(machine, line)
         return outputs[-1][1]

@@ -1,6 +1,6 @@
 """The procedures of the manual. Each may be given a cluster in which one host is switched off."""
 
-import json
+import re
 import shutil
 import time
 
@@ -64,7 +64,7 @@ def move(cluster):
 
 def rotate_gossip_key(cluster):
     server = cluster.pick_server()
-    [old] = json.loads(server.get("/v1/operator/keyring?local-only=true"))[0]["Keys"]
+    [old] = set(re.findall(r"\S{43}=", cluster.type(server, "lictor keyring -list")))
     new = server.type("lictor keygen").strip()
     for step in (f"-install={new}", f"-use={new}", f"-remove={old}"):
         cluster.type(server, f"lictor keyring {step}")

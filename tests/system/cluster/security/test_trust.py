@@ -52,7 +52,7 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         assert "Only the active root" in server.type("lictor connect ca revoke")
         assert "stays trusted" in far.type(f"lictor connect ca rotate -token={server.token}")
         assert len(list_roots(server)) == 2 and "Directory listing" in server.type(stolen_call)
-        assert "no proxy trusts them any more" in server.type("lictor connect ca rotate -revoke")
+        assert "no registered proxy in dc1, dc2 trusts" in server.type("lictor connect ca rotate -revoke")
         server.refused(stolen_call)
         assert len(roots := list_roots(server)) == 1 and list_roots(far) == roots
         server.type("lictor snapshot restore before.snap && lictor connect status -wait -skip-disconnected")
@@ -73,7 +73,7 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
             signal_agent(machine, "CONT")
         for machine in (callee, outside):
             machine.until(f"lictor kv put -token={server.token} back yes", "Success", 120)
-        until(lambda: "revoked" not in server.run("lictor check")[1], 120)
+        until(lambda: "a revoked root" not in server.run("lictor check")[1], 120)
         assert list_roots(far) == roots
         far.until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
 
@@ -90,7 +90,7 @@ def test_a_peer_learns_of_a_deletion_that_it_has_missed(tmp_path):
         west.type("lictor peering delete -name=peer")
         east.until("lictor peering read -name=peer", "TERMINATED")
         connect_peers(east, west)
-        until(lambda: "peer" not in west.type("lictor check"))
+        until(lambda: "not been reached" not in west.type("lictor check"))
         assert "ACTIVE" in east.type("lictor peering read -name=peer")
 
         east.power_off()
@@ -98,5 +98,5 @@ def test_a_peer_learns_of_a_deletion_that_it_has_missed(tmp_path):
         west.until("lictor check", "has not been reached: peer")
         east.type("lictor cluster start")
         east.until("lictor peering read -name=peer", "TERMINATED")
-        until(lambda: "peer" not in west.type("lictor check"))
+        until(lambda: "not been reached" not in west.type("lictor check"))
         assert "has not been reached: peer" in copy.type("lictor check")
