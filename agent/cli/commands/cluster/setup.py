@@ -29,13 +29,14 @@ from agent.cli.flags import Flags
 from agent.cli.output import print_json
 from agent.cli.stored_token import StoredToken
 from agent.cli.terminal import printable
+from agent.cluster.generation_file import load_generations
 from agent.config.interfaces import list_host_addresses
 from agent.config.settings import Config
 from agent.config.shared_settings import find_missing
 from agent.security.server_certificate import CLOCK_SKEW
 from http_client.api.blocking import ApiClient
 from mesh.identity.agent_ca import create_authority
-from model.generations import FIRST, Generation, create_generation
+from model.generations import FIRST, PROMOTE, Generation, create_generation
 from model.go.errors import go_text
 from model.go.json import to_json
 from model.invitations import CLIENT, SERVER, InvitationText, agent_token, fingerprint
@@ -121,6 +122,13 @@ def _require_lost_cluster(agent: LocalAgent, snapshot: str) -> None:
         is_running = find_standing(agent, config.advertise_addr) is not None
     except NotAdmitted:
         is_running = False
+    generation = load_generations(config, host.data_dir).own
+    if is_running and generation is not None and generation.is_copy:
+        raise CommandError(
+            f"This host already runs {generation.describe()}, and nothing was changed.\n"
+            f"If the original is lost, and this is no rehearsal, run: {PROMOTE}\n"
+            f"To replace the data of the copy, run: lictor snapshot restore {snapshot}"
+        )
     if is_running:
         raise CommandError(f"{state}. To replace the data of its cluster, run: lictor snapshot restore {snapshot}")
     if host.has_raft_state():

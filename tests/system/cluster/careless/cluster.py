@@ -163,7 +163,7 @@ class Cluster:
 
         def succeeds():
             outputs.append(run(machine, line))
-            return outputs[-1][0] == 0
+            return outputs[-1][0] == 0 or "This host already runs the copy" in outputs[-1][1]
 
         try:
             until(succeeds, PATIENCE)
