@@ -108,6 +108,17 @@ def test_a_consul_cluster_is_a_peer_like_any_other(clusters: list[Cluster]) -> N
     clusters[1].until(lambda: clusters[1].json("GET", "/v1/peering/other")["State"] == "TERMINATED")
 
 
+@pytest.mark.parametrize("clusters", [(True, False)], indirect=True, ids=["accepts"])
+def test_consul_learns_of_a_deletion_that_it_has_missed(clusters: list[Cluster]) -> None:
+    consul, lictor = clusters
+    consul.stop(signal.SIGKILL)
+    lictor.json("DELETE", "/v1/peering/other")
+    lictor.until(lambda: "has not been reached: other" in lictor.cli("check").stdout)
+    consul.start()
+    consul.until(lambda: consul.json("GET", "/v1/peering/other")["State"] == "TERMINATED", 90)
+    lictor.until(lambda: "has not been reached" not in lictor.cli("check").stdout, 90)
+
+
 @pytest.mark.parametrize("clusters", [(True, True)], indirect=True, ids=["moves"])
 def test_a_peering_outlives_the_move_from_consul(clusters: list[Cluster]) -> None:
     moved, stays = clusters
