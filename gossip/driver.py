@@ -327,16 +327,23 @@ class Gossip:
         self._flush()
 
     async def keys(self, operation: str, key: bytes = b"", relay_factor: int = 0) -> KeyReport:
-        """List or change all members' keys (`key_answers.OPERATIONS`), and wait for all responses or the timeout.
+        """List or change all members' keys (`key_queries.OPERATIONS`), and wait for all responses or the timeout.
 
+        Gossip misses a member now and then, so those that are silent after half of the time are asked directly.
         Raises GossipError when the key is too large for a query.
         """
         core = self.core
         members = core.live_members
         payload = key_queries.encode_request(key) if operation != key_queries.LIST else b""
         query = core.start_query(operation, payload, relay_factor, time.monotonic())
-        await self._wait_for_responses(query, members)
-        return key_queries.build_report(members, query.responses)
+        await self._wait_for_responses(query, members, (time.monotonic() + query.deadline) / 2)
+        responses = dict(query.responses)
+        if len(responses) < members:
+            silent = [name for name in core.pool.serf if name not in responses and self.is_alive(name)]
+            direct = core.start_query(operation, payload, relay_factor, time.monotonic(), members=silent)
+            await self._wait_for_responses(direct, len(silent), query.deadline)
+            responses = direct.responses | query.responses
+        return key_queries.build_report(members, responses)
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
         """Send a query to all members or directly to `members`; return the responses that arrive in time, by member.
@@ -346,7 +353,7 @@ class Gossip:
         core = self.core
         expected = self.size if members is None else sum(map(self.is_alive, set(members)))
         query = core.start_query(name, payload, 0, time.monotonic(), members=members)
-        await self._wait_for_responses(query, expected)
+        await self._wait_for_responses(query, expected, query.deadline)
         return query.responses
 
     def respond(self, query: QueryReceived, payload: bytes) -> None:
@@ -354,12 +361,12 @@ class Gossip:
         self.core.respond(query, payload)
         self._flush()
 
-    async def _wait_for_responses(self, query: Query, expected: int) -> None:
-        """Wait until `expected` members have responded or the query times out."""
+    async def _wait_for_responses(self, query: Query, expected: int, deadline: float) -> None:
+        """Wait until `expected` members have responded, or until a time of the monotonic clock."""
         response_event = self._query_events[query.number] = asyncio.Event()
         self._flush()
         try:
-            async with asyncio.timeout(max(0.0, query.deadline - time.monotonic())):
+            async with asyncio.timeout(max(0.0, deadline - time.monotonic())):
                 while len(query.responses) < expected:
                     await response_event.wait()
                     response_event.clear()

@@ -12,6 +12,7 @@ import uvloop
 from gossip.consul import check_admission, client_tags, parse_server, server_tags
 from gossip.core import LOCAL, Settings, Status, UserEvent
 from gossip.driver import Gossip, JoinError
+from gossip.serf import key_queries
 from gossip.transport import Transport
 from rpc.addresses import has_ipv6
 from tests.support.process import free_ports
@@ -38,6 +39,18 @@ def at(gossip: Gossip) -> str:
 def status(gossip: Gossip, name: str) -> Status:
     found = gossip.core.member(name)
     return found.status if found else Status.NONE
+
+
+async def test_a_member_that_gossip_has_missed_is_asked_for_its_keys_directly(monkeypatch) -> None:
+    a, b = await member("a", 1), await member("b", 2)
+    try:
+        await b.join([at(a)])
+        await until_async(lambda: a.is_alive("b"))
+        monkeypatch.setattr(a.core.queries, "default_timeout", lambda: 2.0)
+        monkeypatch.setattr(type(a.core.pool.queries), "add", lambda *args, **kwargs: None)
+        assert (await a.keys(key_queries.LIST)).messages == dict.fromkeys("ab", key_queries.NO_KEYS)
+    finally:
+        await a.stop(), await b.stop()
 
 
 async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:

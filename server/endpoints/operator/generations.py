@@ -6,6 +6,7 @@ import contextlib
 import logging
 
 from gossip.driver import JoinError
+from gossip.keyring import KeyringError
 from gossip.serf import key_queries
 from model.commands import CommandType
 from model.errors import RpcError
@@ -93,19 +94,29 @@ async def _return_to_former_key(context: Context, former: FormerCluster) -> bool
     """Give all members the original's gossip key, unless an operator has chosen another meanwhile. Raises RpcError."""
     if not former.gossip_key:
         return False
-    wanted, installed = base64.b64decode(former.gossip_key), context.gossip_keys()
-    temporary = [key for key in installed if digest_secret(key.hex()) == former.temporary_key_digest]
-    if installed[0] not in (wanted, *temporary):
+    wanted, primary = base64.b64decode(former.gossip_key), context.gossip_keys()[0]
+    if primary != wanted and digest_secret(primary.hex()) != former.temporary_key_digest:
         return False
-    steps = [(key_queries.INSTALL, wanted), (key_queries.USE, wanted)]
-    steps += [(key_queries.REMOVE, key) for key in temporary]
-    for operation, key in steps:
-        queries = [context.keys(operation, key, 0, False, segment) for segment in ("", *context.segments.started)]
-        if context.in_wan_pool:
-            queries.append(context.keys(operation, key, 0, True))
-        if error := next((report.error for report in await asyncio.gather(*queries) if report.error), ""):
-            raise RpcError(f"cannot change to the original's gossip key: {error}. Run the command again")
+    await _query_keys(context, key_queries.INSTALL, wanted)
+    await _query_keys(context, key_queries.USE, wanted)
+    # After an attempt that failed, only other members may still have the copy's key.
+    listed = {text for report in await _query_keys(context, key_queries.LIST, b"") for text in report.keys}
+    for text in sorted(listed):
+        with contextlib.suppress(KeyringError):
+            if digest_secret((key := key_queries.decode_key(text)).hex()) == former.temporary_key_digest:
+                await _query_keys(context, key_queries.REMOVE, key)
     return True
+
+
+async def _query_keys(context: Context, operation: str, key: bytes) -> list[key_queries.KeyReport]:
+    """Return the reports of all pools. Raises RpcError unless each member has succeeded."""
+    queries = [context.keys(operation, key, 0, False, segment) for segment in ("", *context.segments.started)]
+    if context.in_wan_pool:
+        queries.append(context.keys(operation, key, 0, True))
+    reports = await asyncio.gather(*queries)
+    if error := next((report.error for report in reports if report.error), ""):
+        raise RpcError(f"cannot change to the original's gossip key: {error}. Run the command again")
+    return reports
 
 
 async def _contact_former_members(context: Context, former: FormerCluster) -> None:
