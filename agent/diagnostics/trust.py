@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from agent.diagnostics.findings import Finding, Result, shorten
 from model.go.durations import SECOND, format_duration
-from model.structs.trust import DAY, Expiry, ExpiryKind, RevocationStatus
+from model.structs.trust import DAY, NOTICE, Expiry, ExpiryKind, RevocationStatus
 
 
 class TrustFacts(NamedTuple):
@@ -45,7 +45,7 @@ def _diagnose_expiry(expiry: Expiry, now: float) -> Iterator[Finding]:
         yield Finding(Result.FAULT, subject, text, f"Check the clock first. {advice}")
     elif expiry.not_after < now:
         yield Finding(Result.FAULT, subject, f"{name} has expired", advice)
-    elif expiry.not_after - now < expiry.notice:
+    elif expiry.not_after - now < (NOTICE if expiry.is_file else expiry.notice):
         yield Finding(Result.WARNING, subject, f"{name} expires in {_format_span(expiry.not_after - now)}", advice)
 
 

@@ -65,7 +65,7 @@ class AgentExpiries:
             return [Expiry(kind, "the automatic certificate", end, notice=notice, advice=_AUTOMATIC)]
         if file is not None and 0 < end < file.not_after:
             advice = f"{file.name} has a newer one: `lictor reload`"
-            return [Expiry(kind, "the certificate in use", end, notice=file.notice, advice=advice)]
+            return [Expiry(kind, "the certificate in use", end, notice=file.notice, advice=advice, is_file=True)]
         return []
 
     def _list_tokens(self) -> dict[str, str]:
@@ -120,4 +120,6 @@ def _read_file(kind: ExpiryKind, path: str, advice: str) -> list[Expiry]:
         advice = "Restore the file: the agent cannot reload or restart without it."
         return [Expiry(kind, path, advice=advice, problem=problem)]
     validities = ((item.not_valid_before_utc.timestamp(), item.not_valid_after_utc.timestamp()) for item in chain)
-    return [Expiry(kind, path, end, begin, choose_notice(end - begin), advice) for begin, end in validities]
+    return [
+        Expiry(kind, path, end, begin, choose_notice(end - begin), advice, is_file=True) for begin, end in validities
+    ]

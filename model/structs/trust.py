@@ -27,7 +27,8 @@ class ExpiryKind(StrEnum):
 class Expiry(Wire, frozen=True):
     """Something with a validity, in Unix times. It is reported `notice` seconds before its end.
 
-    A file that cannot be read has a `problem` instead.
+    A file that cannot be read has a `problem` instead. lictor cannot tell whether a program renews what `is_file`, so
+    `check` reports that from `NOTICE` on, and only alerts wait for `notice`.
     """
 
     kind: str = ""
@@ -37,6 +38,7 @@ class Expiry(Wire, frozen=True):
     notice: float = NOTICE
     advice: str = ""
     problem: str = ""
+    is_file: bool = False
 
 
 def choose_notice(lifetime: float) -> float:

@@ -14,7 +14,11 @@ BUDGET_MINUTES = 18
 """For the system tests of one `.ci/run`."""
 PART_MINUTES = 28
 """For a part of `.ci/run --all`, which then takes at most 40 minutes with its setup, and on a slower machine."""
-ALWAYS = ("tests/system/deploy/test_wheel.py", "tests/system/support/test_wheel_environment.py")
+ALWAYS = (
+    "tests/system/deploy/test_wheel.py",
+    "tests/system/support/test_wheel_environment.py",
+    "tests/system/cluster/careless/test_careless_operator.py",
+)
 ALONE = (
     "tests/system/kubernetes/test_gateway_conformance.py",  # Its time limits are fixed; a starved Envoy misses them.
     "tests/system/kubernetes/workloads/",  # Beside other tests, a real node takes twice as long.
@@ -25,7 +29,7 @@ ALONE = (
 class Reason(Enum):
     """Why a module should run; the most urgent reason is first."""
 
-    ALWAYS = "the installation from the wheel"
+    ALWAYS = "in every run"
     FAILED = "failed in an earlier run"
     CHANGED = "new or changed"
     AREA = "in an area that changed"
