@@ -337,13 +337,13 @@ class Gossip:
         payload = key_queries.encode_request(key) if operation != key_queries.LIST else b""
         query = core.start_query(operation, payload, relay_factor, time.monotonic())
         await self._wait_for_responses(query, members, (time.monotonic() + query.deadline) / 2)
-        responses = dict(query.responses)
+        responses, silent = dict(query.responses), []
         if len(responses) < members:
             silent = [name for name in core.pool.serf if name not in responses and self.is_alive(name)]
             direct = core.start_query(operation, payload, relay_factor, time.monotonic(), members=silent)
             await self._wait_for_responses(direct, len(silent), query.deadline)
             responses = direct.responses | query.responses
-        return key_queries.build_report(members, responses)
+        return key_queries.build_report(members, responses, silent)
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
         """Send a query to all members or directly to `members`; return the responses that arrive in time, by member.

@@ -64,6 +64,8 @@ class ProxyStatusTable:
         self.counts: dict[str, int] = {}
         """The number of proxies by state, as of the leader's last look."""
         self.admitting_denied = 0
+        self.lacking_roots: dict[NodeName, int] = {}
+        """By node, how many proxies a revocation of roots is waiting for."""
 
     def begin_report(self, agent: str, series: str, is_first: bool) -> Reporter | None:
         """Return the agent of a report; None if that builds on reports which this table has not got."""

@@ -152,5 +152,6 @@ def _advise(address: Address, problem: str) -> str:
         return "This agent requires a client certificate: use -client-cert and -client-key"
     if not problem.startswith("dial "):
         return ""
-    start = "Start one with `lictor agent -dev`, or specify" if address.is_local else "Specify"
+    command = "lictor agent -dev" if read_stored_token() is None else "lictor cluster start"
+    start = f"Start one with `{command}`, or specify" if address.is_local else "Specify"
     return f"No agent is responding at {address.place}. {start} another one with -http-addr or CONSUL_HTTP_ADDR."

@@ -150,4 +150,6 @@ def _format_error(command: Command, error: Exception) -> str | None:
     if not isinstance(error, ApiError):
         return None
     hint = "\nlictor has them too: see `lictor namespace create -h`." if _NO_NAMESPACES in str(error) else ""
+    if "not a recognized HTTP API endpoint" in str(error):
+        hint = "\nThe agent may be older than this command, or Consul."
     return f"{command.failed}: {error}{hint}"

@@ -15,6 +15,7 @@ class TrustFacts(NamedTuple):
     expiries: Sequence[Expiry] = ()
     revocation: RevocationStatus = RevocationStatus()
     deleted_peerings: Sequence[str] = ()
+    failing_peerings: Sequence[str] = ()
 
 
 def diagnose_trust(facts: TrustFacts, now: float) -> Iterator[Finding]:
@@ -27,6 +28,13 @@ def diagnose_trust(facts: TrustFacts, now: float) -> Iterator[Finding]:
         yield Finding(Result.OK, "certificates", text)
     if not facts.revocation.is_confirmed:
         yield _diagnose_revocation(facts.revocation)
+    if facts.failing_peerings:
+        text = f"not connected, so their services and roots are out of date: {shorten(facts.failing_peerings)}"
+        advice = (
+            "The log of the leader that dials says why. If it cannot verify the certificate, it has missed new roots: "
+            "establish the peering again with a new token."
+        )
+        yield Finding(Result.WARNING, "peerings", text, advice)
     if facts.deleted_peerings:
         text = f"deleted here, but the peer has not been reached: {shorten(facts.deleted_peerings)}"
         yield Finding(Result.WARNING, "peerings", text, "The leader keeps trying. Or delete the peering there, too.")
@@ -55,7 +63,10 @@ def _format_span(seconds: float) -> str:
 
 def _diagnose_revocation(status: RevocationStatus) -> Finding:
     others = shorten(status.waiting_for or ["the proxies"])
-    advice = "`lictor connect status -outdated` shows the proxies: reconnect them, or stop and deregister them."
+    advice = (
+        "`lictor connect status -outdated` shows the proxies: reconnect them, or stop and deregister them. "
+        "Start the agents that have stopped, or remove them with `lictor force-leave -prune`."
+    )
     if status.is_removed:
         if len(status.datacenters or ()) > 1:
             advice += " If a datacenter is gone for good, `force-leave -wan` its servers, and repeat the revocation."

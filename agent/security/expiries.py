@@ -53,7 +53,7 @@ class AgentExpiries:
         expiries = [*self._files.values(), *self._list_certificate_in_use()]
         for kind, secret in self._list_tokens().items():
             if (expiry := self._by_secret.get(secret)) is not None:
-                advice = f"Create another, and set it with `lictor acl set-agent-token {kind}`."
+                advice = f"Create another, and set it with `lictor acl set-agent-token {kind}`; that needs agent:write."
                 expiries.append(msgspec.structs.replace(expiry, name=f"the {kind} token", advice=advice))
         return expiries
 

@@ -59,6 +59,8 @@ class ServerClock:
             return
         server_time = begin + min(BACKDATING, (end - begin) * RENEW_AT / 2)
         self._start = server_time - self._monotonic()
+        if abs(now - server_time) <= BACKDATING:  # The certificate is very short, as just before its root's end.
+            return
         log.warning(
             "This host's clock is %s: certificates will be rejected as expired or not yet valid. Set the clock",
             describe_offset(now - server_time),

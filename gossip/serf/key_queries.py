@@ -5,7 +5,7 @@ An operation succeeds only if it succeeds on every member; otherwise an error is
 
 import base64
 import binascii
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from gossip import wire
@@ -16,6 +16,7 @@ LIST, INSTALL, USE, REMOVE = "_serf_list-keys", "_serf_install-key", "_serf_use-
 OPERATIONS = (LIST, INSTALL, USE, REMOVE)
 NO_KEYS = "Keyring is empty (encryption not enabled)"
 NO_KEYRING = "No keyring to modify (encryption not enabled)"
+NO_RESPONSE = "no response; repeat this once the member is back, or counts as failed"
 _MIN_ENCODED_KEY = 25
 
 SaveKeys = Callable[[list[bytes]], str]
@@ -137,9 +138,14 @@ class KeyReport:
             self.primary_keys[primary] = self.primary_keys.get(primary, 0) + 1
 
 
-def build_report(members: int, responses: Mapping[str, bytes]) -> KeyReport:
-    """Aggregate the responses to a key query; `members` is the number of live members."""
+def build_report(members: int, responses: Mapping[str, bytes], awaited: Iterable[str] = ()) -> KeyReport:
+    """Aggregate the responses to a key query; `members` is the number of live members.
+
+    Those of the `awaited` ones that have not responded are named.
+    """
     result = KeyReport(members)
     for member, payload in sorted(responses.items()):
         result.add_response(member, payload)
+    if result.error:
+        result.messages.update((member, NO_RESPONSE) for member in awaited if member not in responses)
     return result

@@ -338,6 +338,10 @@ class CertificateAuthority:
         if active is None or active.root_cert.strip() == root.certificate.strip():
             await self._install(config, root)
             return
+        row = self._row(config, root)
+        if not row.not_before.unix <= time.time() < row.not_after.unix:
+            validity = f"from {row.not_before.rfc3339()} until {row.not_after.rfc3339()}"
+            raise RpcError(f"the new root is not valid now, only {validity}. Nothing was changed")
         cross_certificates: tuple[str, ...] = ()
         if not is_forced:
             if previous is None or not await previous.activate(active):

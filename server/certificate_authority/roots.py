@@ -56,6 +56,15 @@ def find_issuer(root: CARoot) -> x509.Certificate | None:
     return None
 
 
+def list_earlier_links(current: Iterable[CARoot]) -> list[str]:
+    """Return the certificates (PEM) by which the earlier roots were signed by their predecessors, the latest first."""
+    links = []
+    for row in sorted((row for row in current if not row.active), key=lambda row: -row.rotated_out_at.unix):
+        issuer = find_issuer(row)
+        links += [pem for pem in row.intermediate_certs or () if certificates.load_certificate(pem) != issuer]
+    return links
+
+
 def is_renewal_due(certificate: x509.Certificate, now: float) -> bool:
     """Return whether an intermediate certificate should be renewed; `now` in seconds since the epoch."""
     begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()

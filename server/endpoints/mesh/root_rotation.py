@@ -2,11 +2,14 @@
 
 import logging
 import time
+from collections import Counter
 
+from gossip.interface import Status
 from model.compat.log_formats import LogFormat
 from model.errors import InvalidRevocationWait, RpcError
 from model.go.durations import HOUR, MINUTE, SECOND
 from model.go.time import GoTime
+from model.names import NodeName
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CARoot
 from model.structs.proxy_status import SyncState
@@ -115,12 +118,19 @@ async def report_progress(context: Context, args: RootProgressRequest) -> RootPr
     if not has_active or not {root.id for root in roots}.isdisjoint(args.removed_ids or ()):
         return RootProgress(is_followed=not context.connect_enabled)
     context.proxy_statuses.want_index("", index)
-    view, outdated = StatusView(context), 0
+    view, outdated = StatusView(context), Counter[NodeName]()
     async for proxy in view.iter_proxies():
         is_current = proxy.status.state == SyncState.CURRENT and proxy.status.index >= index
         if not is_current and not _is_stopped(view, proxy):
-            outdated += 1
-    return RootProgress(True, outdated)
+            outdated[proxy.key[0]] += 1
+    earlier = context.proxy_statuses.lacking_roots
+    if earlier.keys() - outdated.keys():
+        # An agent that stops takes its proxies out of the catalog, but they keep running with their roots.
+        for member in await context.lan_members():
+            if member.status is not Status.ALIVE and (node := NodeName(member.name)) in earlier:
+                outdated.setdefault(node, earlier[node])
+    context.proxy_statuses.lacking_roots = outdated
+    return RootProgress(True, outdated.total())
 
 
 def _is_stopped(view: StatusView, proxy: ListedProxy) -> bool:

@@ -22,6 +22,7 @@ from rpc.contexts import server_context
 from rpc.grpc.server import Call, coroutine
 from rpc.grpc.status import CallError, Code
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
+from server.certificate_authority.roots import list_earlier_links
 from server.peering_port import EXCHANGE
 from server.query.context import Context
 
@@ -29,6 +30,7 @@ log = logging.getLogger("lictor.peering")
 
 MIN_PAUSE, MAX_PAUSE = 0.5, 30.0
 """Seconds between two attempts to get a certificate."""
+MAX_LINKS = 8
 
 
 async def serve_peers(context: Context) -> None:
@@ -79,7 +81,9 @@ async def _renew_certificate(context: Context) -> float:
     )
     issued: IssuedCert = await context.call("ConnectCA.Sign", request)
     tls = server_context()
-    load_from_memory(tls, issued.cert_pem, certificates.key_pem(key))
+    # A peer that has missed several rotations still knows only an earlier root.
+    links = list_earlier_links(context.fsm.store.connect_ca.roots)[:MAX_LINKS]
+    load_from_memory(tls, issued.cert_pem + "".join(links), certificates.key_pem(key))
     tls.set_alpn_protocols(["h2"])
     context.peer_port.server_name, context.peer_port.tls = name, tls
     return max(MIN_PAUSE, (issued.valid_before.unix - time.time()) / 2)

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from mesh.identity import agent_ca, certificates
-from model.errors import InvalidRevocationWait, RootNotGenerated
+from model.errors import InvalidRevocationWait, RootNotGenerated, RpcError
 from model.structs.api_gateway import InlineCertificateConfigEntry
 from model.structs.config_entries import TrustDomainConfigEntry
 from model.structs.connect import CAConfiguration
@@ -68,6 +68,17 @@ async def test_an_own_root_is_only_announced(server):
     assert read_revocation(server.store, ROOTS_KEY).requested_at == 0
 
 
+@pytest.mark.parametrize("days", [-11, 5])
+async def test_a_root_that_is_not_valid_now_is_refused(server, days):
+    key, before = certificates.generate_key(), server.store.connect_ca.list_roots()
+    root = certificates.create_root(key, server.ca.trust_domain, 7, time.time() + days * DAY, 10 * DAY, "own")
+    settings = {"PrivateKey": certificates.key_pem(key), "RootCert": certificates.to_pem(root)}
+    with pytest.raises(RpcError, match="the new root is not valid now"):
+        await server.ca.configure(CAConfiguration(provider="consul", config=settings))
+    assert server.store.connect_ca.list_roots() == before
+    assert signed_by(await leaf(server.ca), server.store.connect_ca.active_root())
+
+
 async def test_a_revocation_waits_for_other_datacenters_until_its_deadline(server, monkeypatch):
     monkeypatch.setattr(server, "datacenters", lambda: ["dc1", "dc2"])
     with pytest.raises(InvalidRevocationWait):
@@ -84,6 +95,8 @@ async def test_a_revocation_waits_for_other_datacenters_until_its_deadline(serve
     await server.call("ConnectCA.Revoke", wait=0)
     assert await advance() == await advance() == (1, False, ["dc2"])
     monkeypatch.setattr(server, "datacenters", lambda: ["dc1"])
+    assert await advance() == (1, False, ["dc2"])  # A restart forgets it, too.
+    await server.call("ConnectCA.Revoke", wait=0)
     assert await advance() == (1, True, [])
 
 

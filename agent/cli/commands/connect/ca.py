@@ -1,5 +1,6 @@
 """`connect ca`: the configuration of the mesh's CA, and the replacement of its root."""
 
+import contextlib
 import json
 import sys
 import time
@@ -11,6 +12,8 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from agent.diagnostics.findings import shorten
+from gossip.interface import Status
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.durations import MINUTE, SECOND
@@ -124,6 +127,7 @@ def _await_revocation(api: ApiClient, wait: int) -> int:
         if others and others != shown and time.monotonic() > started + 3:
             print(f"Waiting for {others} ...", flush=True)
             shown = others
+    _warn_of_stopped_agents(api)
     if not status["IsConfirmed"]:
         state = "are revoked, but may still be trusted by" if status["IsRemoved"] else "are not revoked yet, because of"
         raise CommandError(
@@ -135,3 +139,15 @@ def _await_revocation(api: ApiClient, wait: int) -> int:
     print("Open connections stay; restart a proxy to end them.")
     print("Save a new snapshot: a cluster that is rebuilt from an older one has its roots.")
     return 0
+
+
+def _warn_of_stopped_agents(api: ApiClient) -> None:
+    """Name the hosts on which proxies may run that nobody knows of."""
+    with contextlib.suppress(ApiError):
+        members = api.get("/v1/agent/members", segment="_all")
+        if names := sorted(member["Name"] for member in members if member["Status"] != Status.ALIVE):
+            print(
+                f"Warning: no agent is running on {printable(shorten(names))}. A proxy that still runs there trusts "
+                "the earlier roots until its agent is back. If a host is gone for good: lictor force-leave -prune NAME",
+                file=sys.stderr,
+            )

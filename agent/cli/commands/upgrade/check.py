@@ -21,6 +21,7 @@ from agent.cli.terminal import printable
 from agent.config.version import VERSION
 from agent.diagnostics.findings import shorten
 from gossip.consul import RELEASE_PREFIX
+from gossip.interface import Status
 from http_client.api.blocking import ApiClient
 from model.errors import RpcError
 from model.go.errors import go_text
@@ -37,8 +38,6 @@ NOTES: dict[Release, tuple[Note, ...]] = {
 }
 """By the release whose upgrade they are about."""
 MAX_NAMES = 20
-_LEFT = 3
-"""The `Status` of a member that has left."""
 _TITLES = {MUST: "Review before you upgrade", DIFFERS: "Also changes for you", UNKNOWN: "Could not be checked"}
 
 
@@ -48,15 +47,24 @@ def check(flags: Flags) -> int:
     if flags["back"]:
         if flags["from"] or flags["all"]:
             raise CommandError("-back takes neither -from nor -all")
-        return _check_return(flags)
+        return _check_return(flags, _read_cluster(flags))
+    if flags["snapshot"] and not flags["from"]:
+        raise CommandError("-snapshot needs -from, with the release that has saved it")
+    oldest = _parse_release(flags["from"]) if flags["from"] else _find_oldest_release(create_client(flags))
+    if oldest > _parse_release(VERSION):
+        raise CommandError(
+            f"lictor {_format_release(oldest)} is newer than this one, {VERSION}. "
+            "-from takes a release of lictor, not the version of Consul that it reports"
+        )
+    return _check_upgrade(flags, _read_cluster(flags), oldest)
+
+
+def _read_cluster(flags: Flags) -> Inventory:
     if flags["snapshot"]:
-        if not flags["from"]:
-            raise CommandError("-snapshot needs -from, with the release that has saved it")
-        return _check_upgrade(flags, Inventory(_read_state(flags)), _parse_release(flags["from"]))
+        return Inventory(_read_state(flags))
     api = create_client(flags)
-    oldest = _parse_release(flags["from"]) if flags["from"] else _find_oldest_release(api)
     settings = api.get("/v1/agent/self").get("DebugConfig") or {}
-    return _check_upgrade(flags, Inventory(_read_state(flags), settings, api.get("/v1/catalog/datacenters")), oldest)
+    return Inventory(_read_state(flags), settings, api.get("/v1/catalog/datacenters"))
 
 
 def _parse_release(text: str) -> Release:
@@ -67,7 +75,7 @@ def _parse_release(text: str) -> Release:
 
 def _find_oldest_release(api: ApiClient) -> Release:
     """Return that of the agents that have not left. Releases before 0.3 do not tell theirs."""
-    members = [member for member in api.get("/v1/agent/members", segment="_all") if member.get("Status") != _LEFT]
+    members = [member for member in api.get("/v1/agent/members", segment="_all") if member.get("Status") != Status.LEFT]
     revisions = [(member.get("Tags") or {}).get("build", "").partition(":")[2] for member in members]
     releases = [
         text.removeprefix(RELEASE_PREFIX) or "0.1" for text in revisions if text.startswith(RELEASE_PREFIX) or not text
@@ -144,12 +152,21 @@ def _format_names(names: list[str]) -> str:
     return printable(shorten(names, MAX_NAMES))
 
 
-def _check_return(flags: Flags) -> int:
-    findings = list(find_obstacles(_read_state(flags)))
+def _check_return(flags: Flags, cluster: Inventory) -> int:
+    obstacles, reopened = list(find_obstacles(cluster.store)), []
+    for note in NOTES[max(NOTES)]:
+        if note.restricts and note.find is not None and (names := sorted(set(note.find(cluster)))):
+            reopened.append(Finding(MUST, _format_names(names), note.text))
     if flags["format"] == "json":
-        print(json.dumps({"Ready": not findings, "Findings": to_rows(findings)}, indent=4))
-    elif findings:
-        print_findings(findings, {MUST: "Change before you return to the previous release"})
+        report = {
+            "Ready": not obstacles and not reopened,
+            "Findings": to_rows(obstacles),
+            "Reopened": to_rows(reopened),
+        }
+        print(json.dumps(report, indent=4))
     else:
-        print("Nothing new has been used: this datacenter can return to the previous release in place.")
-    return exit_code(findings)
+        if not obstacles:
+            print("Nothing new has been used: this datacenter can return to the previous release in place.")
+        print_findings(obstacles, {MUST: "Change before you return to the previous release"})
+        print_findings(reopened, {MUST: "Review first: the previous release lacks these corrections, and allows more"})
+    return exit_code([*obstacles, *reopened])

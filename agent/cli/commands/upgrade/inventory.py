@@ -56,13 +56,10 @@ class Inventory:
         return [*self.entries("proxy-defaults", "service-defaults", where=where), *self.proxies(where=where)]
 
     def checks(self, where: Callable[[HealthCheck], object]) -> list[str]:
-        """Return the services, or for their own checks the nodes, with a check that meets a condition."""
+        """Return the services, with their nodes, and the checks of nodes that meet a condition."""
         parts = self.store.catalog, *self.store.catalog.others.values()
         checks = (check for part in parts for check in part.checks if where(check))
-        return [
-            f"service {qualified(check.service_name, check.namespace)}" if check.service_name else f"node {check.node}"
-            for check in checks
-        ]
+        return list(map(_name_check, checks))
 
     def cluster_if_invited(self) -> list[str]:
         """Return a name for the cluster if `cluster init` has made it."""
@@ -83,17 +80,25 @@ class Inventory:
 class Note(NamedTuple):
     """A note of the changelog, which contains `quote`. `find` names what it concerns; None if no cluster shows that.
 
-    One that `is_important` can open access or stop calls.
+    One that `is_important` can open access or stop calls. One that `restricts` refuses what the previous release
+    allows, so a return opens that again.
     """
 
     quote: str
     text: str
     find: Callable[[Inventory], Iterable[str]] | None = None
     is_important: bool = True
+    restricts: bool = False
 
 
 def name_service(service: NodeService) -> str:
     return f"service {qualified(service.service, service.namespace)}"
+
+
+def _name_check(check: HealthCheck) -> str:
+    if check.service_name:
+        return f"service {qualified(check.service_name, check.namespace)} on {check.node}"
+    return f"check {check.check_id} on {check.node}"
 
 
 def find_values(row: Any, *keys: str) -> Iterator[Any]:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from agent.cli.commands.migrate.findings import check_policy
-from agent.cli.commands.upgrade.inventory import Inventory, Note
+from agent.cli.commands.upgrade.inventory import Inventory, Note, find_values
 from agent.diagnostics.snapshot_agents import DEFAULT_LOCK_KEY
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import encode_json
@@ -40,9 +40,14 @@ def _has_watch(cluster: Inventory, where: Callable[[dict[str, object]], bool]) -
 
 
 def _find_script_checks(cluster: Inventory) -> list[str]:
-    if cluster.setting("EnableRemoteScriptChecks"):
-        return []
-    return cluster.checks(lambda check: check.type in ("script", "docker"))
+    """Return those on other agents, too, whose settings are unknown."""
+    keeping_node = cluster.setting("NodeName") if cluster.setting("EnableRemoteScriptChecks") else None
+    return cluster.checks(lambda check: check.type in ("script", "docker") and check.node != keeping_node)
+
+
+def _has_thresholds(cluster: Inventory) -> bool:
+    counts = find_values(cluster.settings, "FailuresBeforeCritical", "FailuresBeforeWarning", "SuccessBeforePassing")
+    return any(counts)
 
 
 def _name_token(token: ACLToken) -> str:
@@ -120,11 +125,13 @@ NOTES = (
         "`ca_path` is ignored where",
         "ca_path is ignored where ca_file is set. Put all certificates into one of them.",
         lambda cluster: cluster.agent_if(_has_both_cas(cluster)),
+        restricts=True,
     ),
     Note(
         "`verify_server_hostname` requires TLS",
         "verify_server_hostname requires TLS, even beside verify_outgoing = false.",
         lambda cluster: cluster.agent_if(_verifies_without_tls(cluster)),
+        restricts=True,
     ),
     Note(
         "Servers that federate through gateways",
@@ -133,9 +140,8 @@ NOTES = (
     ),
     Note(
         "Script checks from the API are removed",
-        "Script checks from the API are removed at a start without enable_script_checks, so their services may count "
-        "as "
-        "healthy. Those in files stay.",
+        "If these agents lack enable_script_checks, they remove script checks from the API when they start, so that "
+        "the services may count as healthy. Those in files stay.",
         _find_script_checks,
     ),
     Note(
@@ -159,6 +165,7 @@ NOTES = (
         "block_endpoints also blocks the equivalent endpoints that Consul lacks.",
         lambda cluster: cluster.agent_if(cluster.setting("HTTPBlockEndpoints")),
         is_important=False,
+        restricts=True,
     ),
     Note(
         "A group-writable Unix socket",
@@ -194,27 +201,32 @@ NOTES = (
         "Local tokens of this datacenter no longer work in others. If they are used there, replace them with global "
         "ones.",
         _find_local_tokens,
+        restricts=True,
     ),
     Note(
         "An identity that a token has twice",
         "An identity that a token has twice applies in exactly the datacenters that are named for it.",
         _find_repeated_identities,
+        restricts=True,
     ),
     Note(
         "A rule without a name, such as",
         'A rule without a name, or a level with capitals, grants less or nothing. Write key_prefix "" and "write".',
         _find_changed_rules,
+        restricts=True,
     ),
     Note(
         '`BoundAudiences = ""` is an audience',
         'BoundAudiences = "" is an audience that a JWT must have. Write [] for none.',
         lambda cluster: _find_methods(cluster, lambda config: config.get("BoundAudiences") == ""),
+        restricts=True,
     ),
     Note(
         "With `OIDCDiscoveryURL`, a JWT is also held",
         "With OIDCDiscoveryURL, a JWT is also held to exp, nbf, iss and aud in another case.",
         lambda cluster: _find_methods(cluster, lambda config: bool(config.get("OIDCDiscoveryURL"))),
         is_important=False,
+        restricts=True,
     ),
     Note(
         "Followers report `autopilot.*`",
@@ -229,7 +241,12 @@ NOTES = (
     Note("Load the rules of `lictor dashboard -alerts` again", "Load the rules of `lictor dashboard -alerts` again."),
     Note(
         "Thresholds are reached one result earlier",
-        "Thresholds of checks, such as failures_before_critical, are reached one result earlier.",
+        "Thresholds of checks in files, such as failures_before_critical, are reached one result earlier.",
+        lambda cluster: cluster.agent_if(_has_thresholds(cluster)),
+    ),
+    Note(
+        "Thresholds are reached one result earlier",
+        "Thresholds of checks from the API, such as FailuresBeforeCritical, are reached one result earlier.",
     ),
     Note(
         "A check without `timeout` has ten seconds",
@@ -272,7 +289,7 @@ NOTES = (
     ),
     Note(
         "In a prepared query's template, `$$` means",
-        "In a template, $$ means $.",
+        "In a template, $$ means $. Write $$$$ to keep two.",
         _find_queries(lambda query: query.template.type and b"$$" in encode_json(query.service)),
     ),
     Note(

@@ -8,6 +8,7 @@ from functools import partial
 from agent.cli.commands.upgrade.inventory import Inventory, Json, Note, find_values, has, list_items, name_service
 from mesh.dialects import DIALECT
 from mesh.services.native import is_grpc_program
+from model.go.durations import SECOND, parse_duration
 from server.certificate_authority.providers import BUILTIN, MAX_RENEWAL_PERIOD
 from server.certificate_authority.settings import normalize_keys
 
@@ -26,6 +27,25 @@ def _uses_extension(*names: str, is_required: bool = False) -> Callable[[Invento
 
 def _find_entries(*kinds: str, where: Callable[[Json], object] = bool) -> Callable[[Inventory], list[str]]:
     return lambda cluster: cluster.entries(*kinds, where=where)
+
+
+def _has_unlimited_target(row: Json) -> bool:
+    extensions = [item for item in list_items(row, "EnvoyExtensions") if item.get("Name") == "builtin/ext-authz"]
+    targets = (target for target in find_values(extensions, "Target") if isinstance(target, dict))
+    return any(key.lower() == "timeout" and value == "0s" for target in targets for key, value in target.items())
+
+
+def _find_splitters_with_timeouts(cluster: Inventory) -> list[str]:
+    """Return the splitters that lead to services with a short timeout, and to others without any."""
+    timeouts = {
+        row["Name"]: parse_duration(row.get("RequestTimeout") or "0s") for row in cluster.rows("service-resolver")
+    }
+
+    def is_concerned(splitter: Json) -> bool:
+        values = [timeouts.get(split.get("Service") or splitter["Name"], 0) for split in splitter.get("Splits") or ()]
+        return 0 in values and 0 < max(values) < 15 * SECOND
+
+    return cluster.entries("service-splitter", where=is_concerned)
 
 
 def _find_remote_ip_rules(cluster: Inventory) -> list[str]:
@@ -164,20 +184,33 @@ NOTES = (
         "A gRPC server denies all calls while a rule on `remote.ip`",
         "A gRPC server denies all calls while a rule on remote.ip applies to it. Write source.ip.",
         _find_remote_ip_rules,
+        restricts=True,
     ),
     Note(
         "A required extension that can refuse calls",
         "A required extension that can refuse calls closes the ports at which it cannot run: those of a built-in "
-        "proxy, "
-        "and TCP ports for an HttpService.",
+        "proxy, and TCP ports for an HttpService.",
         _uses_extension(*_REFUSING_EXTENSIONS, is_required=True),
+        restricts=True,
     ),
     Note(
         "`ext-authz` is asked after the intentions",
         "ext-authz is asked after the intentions, so its headers no longer satisfy them. InsertOptions.Location = "
-        '"First" '
-        "restores that.",
+        '"First" restores that.',
         _uses_extension("builtin/ext-authz"),
+        restricts=True,
+    ),
+    Note(
+        "A `Timeout` of `0s` for the target of `ext-authz`",
+        "A Timeout of 0s for the target of ext-authz means no limit, not one second.",
+        lambda cluster: cluster.mesh_settings(_has_unlimited_target),
+        is_important=False,
+    ),
+    Note(
+        "A short `RequestTimeout` no longer applies behind a splitter",
+        "A RequestTimeout below 15 seconds no longer applies behind these splitters. Set it in a route to keep it.",
+        _find_splitters_with_timeouts,
+        is_important=False,
     ),
     Note(
         "`builtin/aws/lambda` ignores `Region`",
@@ -196,6 +229,7 @@ NOTES = (
         "An inverted header comparison needs the header",
         "An inverted header comparison needs the header. For requests without it, add a rule with Present and Invert.",
         _find_entries("service-router", "service-intentions", where=_inverts_comparison),
+        restricts=True,
     ),
     Note(
         "API gateways [prefer the longest path]",
@@ -242,17 +276,20 @@ NOTES = (
         "A permission whose lists are all empty is refused when it is written again; from Kubernetes, it allows "
         "nothing.",
         _find_entries("service-intentions", where=_has_empty_permission),
+        restricts=True,
     ),
     Note(
         "a request that lacks only the `JWT` of a permission",
         "Where the default denies, no later permission allows a request that lacks only the JWT of an earlier one. "
         "List alternative tokens in one permission.",
         _find_entries("service-intentions", where=_has_permission_after_jwt),
+        restricts=True,
     ),
     Note(
         "At an ingress gateway, a service with its own certificate",
         "At an ingress gateway, a service with its own certificate is reached only by TLS with its server name.",
         _find_entries("ingress-gateway", where=lambda row: has("SDS")(list_items(row, "Services"))),
+        restricts=True,
     ),
     Note(
         "Some calls that entries and intentions allow begin to work",
@@ -311,6 +348,7 @@ NOTES = (
         "An export by name [overrides the wildcard]",
         "An export by name overrides the wildcard. Add the wildcard's peers to it if they call the service.",
         _find_narrowed_exports,
+        restricts=True,
     ),
     Note(
         "A peer's connections follow the subsets",
@@ -328,5 +366,6 @@ NOTES = (
         "A token that may write no service, and cannot read every service and node, sees no imports. Check that of "
         "DNS.",
         lambda cluster: _list_peerings(cluster) if len(cluster.store.acl.tokens) else [],
+        restricts=True,
     ),
 )

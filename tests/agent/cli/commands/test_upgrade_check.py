@@ -127,6 +127,26 @@ CASES = [
     ("A prepared query with", [query(Peer="east", Failover={"NearestN": 1})], "query q"),
     ("A required extension", [entry("proxy-defaults", "global", EnvoyExtensions=[AUTHZ])], "proxy-defaults/global"),
     ("`ext-authz` is asked", [sidecar(EnvoyExtensions=[AUTHZ])], "web-proxy"),
+    (
+        "A `Timeout` of `0s`",
+        [
+            sidecar(
+                EnvoyExtensions=[
+                    AUTHZ
+                    | {"Arguments": {"Config": {"GrpcService": {"Target": {"URI": "localhost:1", "Timeout": "0s"}}}}}
+                ]
+            )
+        ],
+        "web-proxy",
+    ),
+    (
+        "A short `RequestTimeout`",
+        [
+            entry("service-resolver", RequestTimeout="3s"),
+            entry("service-splitter", Splits=[{"Weight": 50}, {"Weight": 50, "Service": "b"}]),
+        ],
+        "service-splitter/web",
+    ),
     ("An inverted header", [entry("service-router", Routes=[{"Match": {"HTTP": INVERTED}}])], "service-router/web"),
     ("An inverted header", [intentions({"Action": "allow", "HTTP": INVERTED})], "service-intentions/web"),
     ("API gateways [prefer", [route("a", "/"), route("b", "/b")], "http-route/b"),
@@ -189,9 +209,10 @@ def test_the_settings_of_the_agent_are_checked():
         "TLS": {"InternalRPC": {"CAFile": "a", "CAPath": "b", "VerifyServerHostname": True}},
         "Watches": [{"type": "event"}, {"type": "key", "key": "a//b"}],
         "PrimaryDatacenter": "",
+        "Checks": [{"FailuresBeforeCritical": 3}],
     }
     concerns = list_concerns([ACLToken(accessor_id="t", secret_id="s", local=True)], settings)
-    assert sorted(concerns.values()) == [["agent n"]] * 4 + [["token t"]]
+    assert sorted(concerns.values()) == [["agent n"]] * 5 + [["token t"]]
 
 
 def test_an_ordinary_mesh_is_concerned_by_nothing():
@@ -234,13 +255,25 @@ def test_only_the_releases_that_are_passed_count(check):
     assert code == 0 and "No upgrade note concerns" in output and "bind_addr" not in output
     assert "bind_addr" in check(rows, "-from=0.8", "-all")[1]
     assert json.loads(check(rows, "-from=0.6", "-format=json")[1])["Unchecked"]
-    assert check(rows)[0] == check(rows, "-from=new")[0] == 1
+    assert check(rows)[0] == check(rows, "-from=new")[0] == check(rows, "-from=1.16")[0] == 1
 
 
 def test_what_prevents_a_return_is_named(check):
     assert check([], "-back")[0] == 0
-    used = SystemMetadataEntry(key=f"lictor-format/{CURRENT_FORMAT}/new things", value="0.9")
+    used = SystemMetadataEntry(key=f"lictor-format/{CURRENT_FORMAT}/new things", value="1.0")
     code, output = check([used, SystemMetadataEntry(key="lictor-feature-defaults", value="strict-intentions")], "-back")
     assert code == 2 and "new things: have been written" in output and "gate strict-intentions" in output
     code, output = check([SystemMetadataEntry(key=f"lictor-format/{CURRENT_FORMAT + 1}/a", value="7.0")], "-back")
     assert code == 1 and "need lictor 7.0 or later" in output
+
+
+def test_only_the_templates_that_are_still_stored_prevent_a_return_to_0_8(check):
+    used = SystemMetadataEntry(key=f"lictor-format/{CURRENT_FORMAT}/templates", value="0.9")
+    assert check([used, query(Service="a")], "-back")[0] == 0
+    code, output = check([used, query(Service='${1 == 1 ? "a" : "b"}')], "-back")
+    assert code == 2 and "query q: has a template with operators" in output
+
+
+def test_a_return_that_opens_access_is_announced(check):
+    code, output = check([ACLPolicy(id="1", name="p", rules='key { policy = "read" }')], "-back")
+    assert code == 2 and "allows more" in output and "policy p: A rule without a name" in output

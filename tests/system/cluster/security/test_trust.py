@@ -77,6 +77,32 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         assert list_roots(far) == roots
         far.until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
 
+        # The proxy of an agent that has stopped keeps running, after it has left the catalog.
+        callee.type("lictor cluster stop")
+        assert "no agent is running on callee" in server.refused("lictor connect ca rotate -revoke -wait=25s")
+        assert "api" not in server.type("lictor catalog services")
+        assert "may still be trusted by 1 proxy in dc1" in server.run("lictor check")[1]
+        callee.type("lictor cluster start")
+        until(lambda: "a revoked root" not in server.run("lictor check")[1], 120)
+
+
+def test_a_peer_that_has_missed_new_roots_returns_or_is_reported(tmp_path):
+    with Network() as network:
+        east, west = (Machine(network, name, tmp_path) for name in ("east", "west"))
+        east.type("lictor cluster init"), west.type("lictor cluster init")
+        connect_peers(east, west)
+        west.type("lictor cluster stop")
+        east.type("lictor connect ca rotate && lictor connect ca rotate && lictor connect ca rotate")
+        east.until("lictor check", "not connected, so their services and roots are out of date: peer")
+        west.type("lictor cluster start")
+        east.until("lictor peering read -name=peer", "ACTIVE")
+
+        west.type("lictor cluster stop")
+        east.type("lictor connect ca rotate -revoke && lictor connect ca rotate -revoke")
+        west.type("lictor cluster start")
+        west.until("lictor check", "establish the peering again")
+        connect_peers(east, west)
+
 
 def test_a_peer_learns_of_a_deletion_that_it_has_missed(tmp_path):
     with Network() as network:
