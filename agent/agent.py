@@ -140,6 +140,7 @@ class Agent:
         self._has_left = False
         self._reload_lock = asyncio.Lock()
         self._join_failure = ""
+        self.wan_join_failure = ""
         self.on_join: list[Callable[[], None]] = []
         self.shutdown_signal = ShutdownSignal()
 

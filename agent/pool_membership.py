@@ -46,7 +46,11 @@ async def keep_in_wan_pool(agent: Agent) -> None:
             return []
         return list(dict.fromkeys((*agent.known_servers.wan, *plan.addresses)))
 
-    if not await join_pool(plan, delegate.join_wan):
+    def note_failure(reason: str) -> None:
+        agent.wan_join_failure = reason
+
+    if not await join_pool(plan, delegate.join_wan, note_failure):
         agent.shutdown_signal.request(exit_code=1)
     elif wan is not None:
-        await stay_joined(plan._replace(is_wanted=lambda: not wan.is_separated), delegate.join_wan, list_addresses)
+        plan = plan._replace(is_wanted=lambda: not wan.is_separated)
+        await stay_joined(plan, delegate.join_wan, list_addresses, note_failure)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from agent.diagnostics import security
 from agent.diagnostics.backups import BackupFacts, diagnose_backups
 from agent.diagnostics.catalog_sync import SyncFacts, diagnose_sync
+from agent.diagnostics.datacenters import DatacenterFacts, diagnose_datacenters
 from agent.diagnostics.findings import Finding, Result, shorten
 from agent.diagnostics.membership import JoinFacts, diagnose_joining
 from agent.diagnostics.proxies import ProxyFacts, diagnose_proxies
@@ -79,6 +80,7 @@ class Facts(NamedTuple):
     """Why Envoys cannot connect, although the mesh is enabled: "off" or "verify_incoming"."""
     security: SecurityFacts = SecurityFacts()
     joining: JoinFacts = JoinFacts()
+    other_datacenters: DatacenterFacts = DatacenterFacts()
     sync: SyncFacts = SyncFacts()
     datacenter: str = "dc1"
     releases: Mapping[str, str] = {}
@@ -132,6 +134,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_check_leader(facts),
         *_check_servers(facts),
         *_check_clients(facts),
+        *diagnose_datacenters(facts.other_datacenters),
         *_check_clocks(facts),
         *_check_ports(facts),
         *diagnose_sync(facts.sync, facts.has_leader),

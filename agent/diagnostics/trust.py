@@ -65,7 +65,7 @@ def _diagnose_revocation(status: RevocationStatus) -> Finding:
     others = shorten(status.waiting_for or ["the proxies"])
     advice = (
         "`lictor connect status -outdated` shows the proxies: reconnect them, or stop and deregister them. "
-        "Start the agents that have stopped, or remove them with `lictor force-leave -prune`."
+        "Start the agents that `lictor members` shows as left or failed, or remove them with `force-leave -prune`."
     )
     if status.is_removed:
         if len(status.datacenters or ()) > 1:

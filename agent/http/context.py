@@ -85,6 +85,10 @@ class AgentContext(Protocol):
         """Why `retry_join` has not succeeded yet; "" once it has."""
 
     @property
+    def wan_join_failure(self) -> str:
+        """Why this server cannot join the other datacenters; "" if it has, or knows none."""
+
+    @property
     def raft_voters(self) -> dict[str, str]:
         """`ip:port` of the voters by their IDs, as this server last knew them; none on a client."""
 

@@ -16,7 +16,7 @@ LIST, INSTALL, USE, REMOVE = "_serf_list-keys", "_serf_install-key", "_serf_use-
 OPERATIONS = (LIST, INSTALL, USE, REMOVE)
 NO_KEYS = "Keyring is empty (encryption not enabled)"
 NO_KEYRING = "No keyring to modify (encryption not enabled)"
-NO_RESPONSE = "no response; repeat this once the member is back, or counts as failed"
+NO_RESPONSE = "no response; repeat this once it is back, or has failed and is not its datacenter's last server"
 _MIN_ENCODED_KEY = 25
 
 SaveKeys = Callable[[list[bytes]], str]

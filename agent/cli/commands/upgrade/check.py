@@ -47,6 +47,8 @@ def check(flags: Flags) -> int:
     if flags["back"]:
         if flags["from"] or flags["all"]:
             raise CommandError("-back takes neither -from nor -all")
+        if not flags["snapshot"]:
+            _find_oldest_release(create_client(flags))  # It refuses Consul.
         return _check_return(flags, _read_cluster(flags))
     if flags["snapshot"] and not flags["from"]:
         raise CommandError("-snapshot needs -from, with the release that has saved it")
@@ -74,12 +76,18 @@ def _parse_release(text: str) -> Release:
 
 
 def _find_oldest_release(api: ApiClient) -> Release:
-    """Return that of the agents that have not left. Releases before 0.3 do not tell theirs."""
+    """Return that of the agents that have not left. Releases before 0.3 do not tell theirs.
+
+    Raises CommandError if all are Consul.
+    """
     members = [member for member in api.get("/v1/agent/members", segment="_all") if member.get("Status") != Status.LEFT]
-    revisions = [(member.get("Tags") or {}).get("build", "").partition(":")[2] for member in members]
-    releases = [
-        text.removeprefix(RELEASE_PREFIX) or "0.1" for text in revisions if text.startswith(RELEASE_PREFIX) or not text
-    ]
+    releases = []
+    for member in members:
+        _, has_revision, revision = (member.get("Tags") or {}).get("build", "").partition(":")
+        if revision.startswith(RELEASE_PREFIX):
+            releases.append(revision.removeprefix(RELEASE_PREFIX))
+        elif not has_revision:  # Consul's version always has one.
+            releases.append("0.1")
     if not releases:
         raise CommandError("No agent of lictor is visible. For Consul, run `lictor migrate check`")
     return min(map(_parse_release, releases))
@@ -156,7 +164,7 @@ def _check_return(flags: Flags, cluster: Inventory) -> int:
     obstacles, reopened = list(find_obstacles(cluster.store)), []
     for note in NOTES[max(NOTES)]:
         if note.restricts and note.find is not None and (names := sorted(set(note.find(cluster)))):
-            reopened.append(Finding(MUST, _format_names(names), note.text))
+            reopened.append(Finding(MUST, _format_names(names), f"Only since {VERSION}: {note.text}"))
     if flags["format"] == "json":
         report = {
             "Ready": not obstacles and not reopened,

@@ -17,6 +17,7 @@ from agent.config.settings import Config
 from agent.config.version import VERSION
 from agent.diagnostics.catalog_sync import HIDDEN_SERVICE, SyncFacts, SyncFailure
 from agent.diagnostics.checkup import Facts, diagnose, hide_members
+from agent.diagnostics.datacenters import describe_wan_pool
 from agent.diagnostics.findings import is_healthy
 from agent.diagnostics.membership import JoinFacts
 from agent.diagnostics.proxies import ProxyFacts
@@ -230,6 +231,7 @@ async def collect_facts(
         grpc_problem=_find_grpc_problem(config),
         security=await collect_security(agent, has_leader=unavailability == ""),
         joining=JoinFacts(agent.join_failure, gossip.name_conflict, absent, attached_to, config.gossip.segment),
+        other_datacenters=describe_wan_pool(agent.delegate.wan_members(), config.datacenter, agent.wan_join_failure),
         datacenter=config.datacenter,
         audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
         has_namespaces=agent.namespaces.enabled,

@@ -276,4 +276,4 @@ def test_only_the_templates_that_are_still_stored_prevent_a_return_to_0_8(check)
 
 def test_a_return_that_opens_access_is_announced(check):
     code, output = check([ACLPolicy(id="1", name="p", rules='key { policy = "read" }')], "-back")
-    assert code == 2 and "allows more" in output and "policy p: A rule without a name" in output
+    assert code == 2 and "allows more" in output and re.search("policy p: .* A rule without a name", output)

@@ -51,6 +51,27 @@ def test_hosts_that_missed_a_new_gossip_key_come_back(tmp_path):
         until(lambda: list_voters(third) == sorted(server.host.address for server in servers), 90)
 
 
+def test_a_datacenter_that_missed_a_new_gossip_key_is_told_the_way_back(tmp_path):
+    with Network() as network:
+        near, far = (Machine(network, name, tmp_path) for name in ("near", "far"))
+        near.type("lictor cluster init")
+        far.type(f"lictor cluster init -datacenter=dc2 {invite(near, '-server')}")
+        near.until("lictor check", "connected to dc2")
+        (old,), new = json.loads(near.get("/v1/operator/keyring"))[0]["Keys"], near.type("lictor keygen").strip()
+        steps = [f"lictor keyring {step}" for step in (f"-install={new}", f"-use={new}", f"-remove={old}")]
+        far.power_off()
+        near.until("lictor check", "not responding: dc2", 120)
+        for step in steps:
+            near.refused(step)  # It takes effect where it can.
+        far.type("lictor cluster start")
+        far.until("lictor check", "lictor keyring -install=KEY")
+        assert new in near.type("lictor keyring -list -local-only")
+        for step in steps:
+            far.type(step)
+        far.until("lictor check", "connected to dc1", 120)
+        far.until("lictor catalog nodes -datacenter=dc1", "near")
+
+
 def test_a_replaced_server_leaves_no_voter_and_forgotten_ones_rejoin(tmp_path):
     with Network() as network:
         first, second, third = servers = start_servers(network, tmp_path)
