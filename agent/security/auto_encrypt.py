@@ -262,6 +262,11 @@ class AgentCertificate:
             )
 
         async def renew_if_due(roots: IndexedCARoots) -> None:
+            if not roots.known_leader and roots.last_contact > PROBE_INTERVAL * SECOND:
+                # While all servers refuse the certificate, the query does not fail: it gets their last reply.
+                if await self._has_lost_root():
+                    await self.obtain()
+                roots = self._roots
             if self._clock.seconds_until_renewal(self._issued) > 0 and find_signer(roots) == find_signer(self._roots):
                 if roots.roots != self._roots.roots:
                     await self._replace(self._issued, self._key, roots)

@@ -61,3 +61,23 @@ async def test_a_removed_root_is_no_longer_trusted_even_without_a_new_certificat
     await until_async(lambda: "removed" not in credentials[-1].roots)
     renewal.cancel()
     assert store.called == is_stored, "stored roots also say who signed the certificate"
+
+
+async def test_a_lost_root_is_noticed_behind_the_last_reply():
+    issued = IssuedCert(valid_after=GoTime.from_unix(time.time()), valid_before=GoTime.from_unix(time.time() + 3600))
+    old, new = (
+        IndexedCARoots(active_root_id=name, roots=[CARoot(id=name, root_cert=name)], index=1, last_contact=60 * 10**9)
+        for name in ("revoked", "current")
+    )
+    first = AsyncMock(
+        side_effect=[auto_encrypt.InitialCertificate("key", issued, row, [], False) for row in (old, new)]
+    )
+    credentials, servers = [], AsyncMock(**{"call.return_value": old})
+    certificate = auto_encrypt.AgentCertificate(
+        Config(node_name="web"), first, credentials.append, read_roots=AsyncMock(return_value=new)
+    )
+    await certificate.obtain()
+    renewal = asyncio.ensure_future(certificate.renew_forever(servers))
+    await until_async(lambda: servers.call.await_count > 2)
+    renewal.cancel()
+    assert [item.roots for item in credentials] == ["revoked", "current"]

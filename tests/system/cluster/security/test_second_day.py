@@ -99,6 +99,8 @@ def test_the_guides_work_one_after_the_other_on_one_cluster(tmp_path):
         assert len(json.loads(host1.type("lictor cluster invitations -format=json"))) == 2
         assert len(list(snapshot.parent.glob("*.snap*"))) == 2
         host1.type("lictor cluster stop && lictor cluster start")
+        host1.until("lictor check", "out of date: west")  # The peer was lost, too.
+        host1.type("lictor peering delete -name=west")
         host1.until("lictor check", "No problems found")
         assert hosts.untyped == set()
 

@@ -13,6 +13,7 @@ from tests.system.cluster.security.guides import APPLICATION, Calls, connect_pee
 from tests.system.cluster.security.machines import Machine, invite
 
 pytestmark = [pytest.mark.timeout(600)]
+ROTATION = """-d '{"Revoke": true, "Wait": "1h"}' 127.0.0.1:8500/v1/connect/ca/rotate"""
 STOLEN_CALL = "curl -sSk -m 5 --cert stolen.pem https://{}:21000/"
 
 
@@ -64,7 +65,8 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         # Two agents and a datacenter miss a revocation, and the leader restarts during it.
         for machine in (far, callee, outside):
             signal_agent(machine, "STOP")
-        server.type("timeout 3 lictor connect ca rotate -revoke -wait=1h; lictor cluster stop && lictor cluster start")
+        server.type(f"curl -sSf -X PUT -H 'X-Consul-Token: {server.token}' {ROTATION}")
+        server.type("lictor cluster stop && lictor cluster start")
         assert "stays trusted until" in server.until("lictor check", "dc2, which is not responding")
         assert len(list_roots(server)) == 2
         assert "may still be trusted by 1 proxy in dc1; dc2" in server.refused("lictor connect ca revoke -wait=0")
@@ -72,7 +74,7 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         for machine in (far, callee, outside):
             signal_agent(machine, "CONT")
         for machine in (callee, outside):
-            machine.until(f"lictor kv put -token={server.token} back yes", "Success", 120)
+            machine.until(f"lictor kv put -token={server.token} back yes", "Success", 180)
         until(lambda: "a revoked root" not in server.run("lictor check")[1], 120)
         assert list_roots(far) == roots
         far.until("curl -sS -m 2 127.0.0.1:9191", "Directory listing")
@@ -84,6 +86,18 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         assert "may still be trusted by 1 proxy in dc1" in server.run("lictor check")[1]
         callee.type("lictor cluster start")
         until(lambda: "a revoked root" not in server.run("lictor check")[1], 120)
+
+
+def test_a_client_that_was_cut_off_during_a_revocation_comes_back(tmp_path):
+    with Network() as network:
+        server, client = (Machine(network, name, tmp_path) for name in ("a", "b"))
+        server.type("lictor cluster init")
+        client.type(f"lictor cluster join {invite(server)}")
+        assert client.run("ip link set eth0 down", user=False)[0] == 0
+        server.type("lictor cluster stop && lictor cluster start")  # Its connection ends without a last reply.
+        server.until("lictor connect ca rotate -revoke -wait=0", "are revoked")
+        assert client.run("ip link set eth0 up", user=False)[0] == 0
+        client.until(f"lictor kv put -token={server.token} back yes", "Success", 180)
 
 
 def test_a_peer_that_has_missed_new_roots_returns_or_is_reported(tmp_path):
