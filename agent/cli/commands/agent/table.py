@@ -35,8 +35,8 @@ COMMANDS: dict[str, Command] = {
         ),
         """
 Checks the agent, its host and its cluster: joining, leader, members, clocks, ports, the sync with the catalog, DNS,
-disk, sidecars, ACLs and the agent's tokens, TLS, certificates, gossip encryption and versions. Each line that needs
-attention says what to do.
+disk, sidecars, ACLs and the agent's tokens, TLS, certificates, gossip encryption, versions, other datacenters and
+peers. Each line that needs attention says what to do.
 
 With -pre, it checks before an installation whether this host is ready, and whether it reaches the given hosts;
 with -kubernetes also the version, nodes and your permissions in a cluster.
