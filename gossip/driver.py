@@ -513,9 +513,16 @@ class Gossip:
             raise GossipError(f"remote error: {wire.string_field(response.fields, 'Error')[:500]}")
         if response.kind != wire.PUSH_PULL:
             raise GossipError(f"received invalid msgType ({response.kind}), expected pushPullMsg (6)")
-        if outsider := core.exchange.find_outsider(response.nodes):
+        if outsider := self._find_outsider(response, place.address[0]):
             raise GossipError(f"merge refused: {outsider}")
         await self._merge(response, join)
+
+    def _find_outsider(self, state: StreamMessage, sender: str) -> str:
+        """Return why a state is that of another pool; "" if it is not. Raises GossipError."""
+        if outsider := self.core.exchange.find_outsider(state.nodes):
+            self.core.exchange.correct_predecessor(state.nodes, sender)
+            self._flush()
+        return outsider
 
     async def _stream_ping(self, ping: StreamPing) -> None:
         with contextlib.suppress(*_STREAM_ERRORS):
@@ -563,7 +570,8 @@ class Gossip:
                 send(writer, envelope.wrap_stream(wire.message(wire.ACK, body), dialled=False))
                 await writer.drain()
         elif message.kind == wire.PUSH_PULL:
-            if outsider := core.exchange.find_outsider(message.nodes):  # It must not learn of this pool's members.
+            if outsider := self._find_outsider(message, writer.get_extra_info("peername")[0]):
+                # It must not learn of this pool's members.
                 send(writer, envelope.wrap_stream(error_message(f"merge refused: {outsider}"), dialled=False))
                 await writer.drain()
                 raise GossipError(f"merge refused: {outsider}")

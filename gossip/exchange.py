@@ -7,9 +7,9 @@ from typing import Any
 import msgpack
 
 from gossip import wire
-from gossip.interface import SERVER_ROLE, Status, UserEvent
+from gossip.interface import SERVER_ROLE, MemberEndpoint, Status, UserEvent
 from gossip.members import AliveClaim, Node, State
-from gossip.pool import SMALL_POOL, Pool
+from gossip.pool import SMALL_POOL, Pool, format_address
 from gossip.serf.intents import Serf
 from gossip.serf.queries import Queries
 from gossip.serf.user_events import UserEvents
@@ -23,6 +23,8 @@ BATCH_SIZE = 200
 MAX_GONE = 1024
 """Maximum number of gone nodes to send to other members; the most recent ones are sent."""
 NEWCOMER_RATIO = 8
+MAX_ON_HOST = 8
+"""The most members at one address that are told of a server's successor."""
 MAX_SERF_STATE = 32 << 20
 """Maximum memory, in bytes, for serf's part of a state."""
 
@@ -79,6 +81,22 @@ class Exchange:
                 if reason := self._table.find_outsider(claim):
                     return reason
         return ""
+
+    def correct_predecessor(self, nodes: list[dict[str, Any]], sender: str) -> None:
+        """Introduce this server to the sender of a refused state, if that has its predecessor. Raises GossipError.
+
+        A server that was rebuilt with its former name and address responds to the probes for its predecessor. So the
+        sender would never find that one dead, and all of its states would be refused.
+        """
+        pool, alive = self._pool, [fields for fields in nodes if not fields.get("State")]
+        own = (AliveClaim.decode(fields, "Name") for fields in alive if wire.string_field(fields, "Name") == pool.name)
+        if not any(map(self._table.supersede, own)):
+            return
+        # Packets go only to the sender's own address, so that it cannot direct them elsewhere.
+        claims = (AliveClaim.decode(fields, "Name") for fields in alive)
+        on_host = (claim for claim in claims if format_address(claim.address) == sender and claim.name != pool.name)
+        for claim in islice(on_host, MAX_ON_HOST):
+            pool.send_packet(MemberEndpoint((sender, claim.port), claim.name), pool.own_claim.encode())
 
     def merge_steps(self, nodes: list[dict[str, Any]], user: bytes, join: bool, ignore_old: bool) -> Iterator[None]:
         """Merge another member's state, in batches.

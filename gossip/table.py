@@ -150,6 +150,17 @@ class MemberTable:
         if claim.incarnation > pool.incarnation or (claim.incarnation == pool.incarnation and not same):
             self._refute(claim.incarnation)
 
+    def supersede(self, claim: AliveClaim) -> bool:
+        """Return whether a claim is of this member's predecessor, with its name and address; if so, outrank it."""
+        pool, me = self._pool, self._pool.own_claim
+        if (claim.name, claim.address, claim.port) != (me.name, me.address, me.port) or pool.leaving:
+            return False
+        if not self.find_outsider(claim):
+            return False
+        if claim.incarnation >= pool.incarnation:
+            self._refute(claim.incarnation)
+        return True
+
     def _refute(self, accused: int) -> None:
         pool = self._pool
         pool.incarnation = max(pool.incarnation + 1, accused + 1)

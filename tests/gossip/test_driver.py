@@ -53,6 +53,25 @@ async def test_a_member_that_gossip_has_missed_is_asked_for_its_keys_directly(mo
         await a.stop(), await b.stop()
 
 
+async def test_a_successor_with_the_same_name_and_address_introduces_itself() -> None:
+    def create(name, address, port, tags, **more):
+        return Gossip(Settings(name, address, port, tags, replace(FAST, probe_interval=600.0), **more), address)
+
+    tags, (port, other_port) = server_tags("id", "dc1", "1.16.4", 8300, 8302, False, 3), free_ports(2)
+    old, client = create("a", "127.0.0.1", port, tags | {"gen": "1"}), create("b", "127.0.0.2", other_port, {})
+    new = create("a", "127.0.0.1", port, tags | {"gen": "2"}, find_outsider=lambda row: "old" * (row.tags["gen"] < "2"))
+    await old.start(), await client.start()
+    await client.join([at(old)])
+    await old.stop(), await new.start()
+    try:
+        with pytest.raises(JoinError):
+            await new.join([at(client)])
+        await until_async(lambda: client.core.member("a").tags["gen"] == "2")
+        assert await new.join([at(client)]) == 1
+    finally:
+        await new.stop(), await client.stop()
+
+
 async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:
     a, b = await member("a", 1), await member("b", 2, tmp_path / "local.snapshot")
     c, d = await member("c", 3), await member("d", 4)

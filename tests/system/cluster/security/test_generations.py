@@ -158,6 +158,20 @@ def test_a_server_without_its_data_is_rebuilt_in_place(tmp_path):
         assert json.loads(server.get("/v1/operator/raft/configuration"))["Servers"][0]["Node"] == "a"
 
 
+def test_a_client_that_never_saw_its_server_fail_follows_the_successor_at_that_address(tmp_path):
+    with Network() as network:
+        server, client = (Machine(network, name, tmp_path) for name in ("a", "b"))
+        server.type("lictor cluster init")
+        client.type(f"lictor cluster join {invite(server)}")
+        server.type(f"lictor snapshot save {tmp_path}/a.snap")
+        client.type("kill -STOP $(cat .local/state/lictor/agent.pid)")
+        server.reinstall()
+        server.type(f"lictor cluster init -restore={tmp_path}/a.snap && lictor cluster promote")
+        client.type("kill -CONT $(cat .local/state/lictor/agent.pid)")
+        server.until("lictor members -status=alive", client.host.address, 150)
+        client.until("lictor check", "the cluster that was rebuilt")
+
+
 def test_a_copy_by_0_8_stops_no_server_and_gets_no_calls(tmp_path):
     with Network() as network:
         server, client, spare = (Machine(network, name, tmp_path) for name in "abc")
