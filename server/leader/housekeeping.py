@@ -15,7 +15,7 @@ from model.errors import RpcError
 from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
-from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
+from model.structs.operator import AutopilotSetConfigRequest
 from server.compat.older_servers import find_older_servers, require_current_servers
 from server.compat.releases import EXACT_BOOLEANS
 from server.endpoints.kv.sessions import expire
@@ -91,7 +91,7 @@ class Housekeeping:
             initial = AutopilotSetConfigRequest(config=context.autopilot.initial)
             await propose(context, CommandType.AUTOPILOT, initial)
         for key, value in MARKERS.items():
-            await self._set_marker(key, value)
+            await write_metadata(self._context, key, value)
         await self._mark_upgrade()
 
     async def _mark_upgrade(self) -> None:
@@ -102,12 +102,7 @@ class Housekeeping:
         if find_older_servers(context, LogFormat.RELEASE_0_9):
             await write_metadata(context, EXACT_BOOLEANS, "")
         elif knows_all:
-            await self._set_marker(EXACT_BOOLEANS, "true")
-
-    async def _set_marker(self, key: str, value: str) -> None:
-        if self._context.fsm.store.metadata.value(key) != value:
-            request = SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(key=key, value=value))
-            await propose(self._context, CommandType.SYSTEM_METADATA, request)
+            await write_metadata(context, EXACT_BOOLEANS, "true")
 
     async def expire_sessions(self) -> None:
         """Destroy the sessions whose TTL has expired."""

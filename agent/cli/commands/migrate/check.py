@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 import os
 import re
-import tempfile
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any
 
 import msgpack
 
@@ -35,7 +34,7 @@ from agent.cli.commands.migrate.manifests import are_manifests, read_cluster, re
 from agent.cli.commands.migrate.report import print_findings, to_rows
 from agent.cli.flags import Flags
 from agent.cli.output import fail
-from agent.cli.snapshots.files import download
+from agent.cli.snapshots.state import open_state
 from agent.cli.terminal import printable
 from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError, join_path
@@ -44,7 +43,6 @@ from model.go.errors import go_text
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from server.raft.errors import RaftError, StorageFailed
 from server.raft.hashicorp.state_import import check_import
-from server.snapshot_archive import read_archive
 
 _TITLES = {MUST: "Change before you move", DIFFERS: "Different in lictor", UNKNOWN: "Could not be checked"}
 _RETURN_TITLES = {
@@ -145,12 +143,8 @@ def _check_return(flags: Flags) -> int:
 def _find_losses(flags: Flags) -> list[Finding]:
     """Check the named snapshot, or a new one of the cluster."""
     try:
-        with open(flags["snapshot"], "rb") if flags["snapshot"] else tempfile.TemporaryFile() as archive:
-            if not flags["snapshot"]:
-                download(create_client(flags), archive)
-                archive.seek(0)
-            with read_archive(archive)[1] as state:
-                return list(return_findings.check_snapshot(cast(BinaryIO, state)))
+        with open_state(flags) as state:
+            return list(return_findings.check_snapshot(state))
     except ApiError as error:
         advice = "A snapshot needs a token with acl:write." if error.status == 403 else ""
         return [Finding(UNKNOWN, "snapshot", str(error).partition("\n")[0], advice)]

@@ -2,9 +2,8 @@
 
 import json
 import re
-import tempfile
 from collections.abc import Iterator
-from typing import Any, BinaryIO, cast
+from typing import Any
 
 import msgpack
 
@@ -16,7 +15,7 @@ from agent.cli.commands.upgrade.inventory import Inventory, Note
 from agent.cli.commands.upgrade.return_obstacles import find_obstacles
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
-from agent.cli.snapshots.files import download
+from agent.cli.snapshots.state import open_state
 from agent.cli.terminal import printable
 from agent.config.version import VERSION
 from agent.diagnostics.findings import shorten
@@ -27,7 +26,6 @@ from model.errors import RpcError
 from model.go.errors import go_text
 from server.fsm import load_records
 from server.raft.errors import NewerData
-from server.snapshot_archive import read_archive
 from server.state import stash
 from server.state.store import Store
 
@@ -97,12 +95,8 @@ def _read_state(flags: Flags) -> Store:
     """Return the state in the named snapshot, or in a new one. Raises ApiError, CommandError."""
     store = Store()
     try:
-        with open(flags["snapshot"], "rb") if flags["snapshot"] else tempfile.TemporaryFile() as archive:
-            if not flags["snapshot"]:
-                download(create_client(flags), archive)
-                archive.seek(0)
-            with read_archive(archive)[1] as state:
-                load_records(store, cast(BinaryIO, state))
+        with open_state(flags) as state:
+            load_records(store, state)
     except OSError as error:
         raise CommandError(f"Cannot read the snapshot: {go_text(error)}") from None
     except (ValueError, TypeError, RpcError, NewerData, msgpack.exceptions.UnpackException) as error:
