@@ -10,7 +10,7 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
 from pathlib import Path
 
@@ -293,6 +293,11 @@ class Gossip:
     def stats(self) -> dict[str, str]:
         """Return statistics in the format of `consul info`'s serf section."""
         return self.core.stats()
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """This member's tags."""
+        return self.core.settings.tags
 
     def set_tags(self, tags: dict[str, str]) -> None:
         """Change this member's tags. Raises GossipError when they are too large."""

@@ -61,7 +61,7 @@ class TagAdvertiser:
 
 
 def _update_tags(pool: Gossip, tags: dict[str, str]) -> None:
-    current = pool.core.settings.tags
+    current = pool.tags
     wanted = {key: value for key, value in current.items() if key not in _CHANGING_TAGS} | tags
     if wanted != current:
         pool.set_tags(wanted)

@@ -21,6 +21,7 @@ from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.acl.settings import AclSettings
 from server.bootstrap import Bootstrap
 from server.leader.loop import LeaderLoop
+from server.membership.advertiser import TagAdvertiser
 from server.query.context import Limits
 from server.raft.driver import RaftNode
 from server.raft.engine import SERVER_TIMEOUT, Engine
@@ -124,7 +125,7 @@ class ServerMachine(Machine):
 
     def tags(self) -> dict[str, str]:
         tags = server_tags(self.id, "dc1", f"1.16.4:{RELEASE_PREFIX}{self.release}", 8300, -1, False, 0)
-        return tags | self.gossip.own_tags
+        return tags | self.gossip.tags
 
     async def _start_delegate(self) -> Any:
         self.server = SimulatedServer(self)
@@ -213,7 +214,8 @@ class SimulatedServer(Server):
         self._bootstrap = Bootstrap(raft, 0, self, self.servers) if log.entries else None
         machine.gossip.on_event(self._on_gossip_event)
         self.agent_streams.start(self.spawn)
-        self.spawn("advertising namespaces", lambda: self._advertise_namespaces({}))
+        advertiser = TagAdvertiser(self.fsm, raft, None, self.servers)
+        self.spawn("advertising the state in tags", lambda: advertiser.run([self._gossip], None))
 
     def uuid(self) -> str:
         return str(uuid.UUID(int=random.getrandbits(128)))
@@ -289,7 +291,7 @@ class SimulatedGossip:
     is_started = True
 
     def __init__(self, machine: Machine) -> None:
-        self.own_tags: dict[str, str] = {}
+        self.tags: dict[str, str] = {}
         """The tags that the agent has added since it started."""
         self._machine = machine
         self._members: dict[str, Member] = {}
@@ -308,7 +310,7 @@ class SimulatedGossip:
         self._callbacks.append(callback)
 
     def set_tags(self, tags: dict[str, str]) -> None:
-        self.own_tags, datacenter = tags, self._machine.datacenter
+        self.tags, datacenter = tags, self._machine.datacenter
         datacenter.loop.call_later(TAG_DELAY * datacenter.dice.random(), datacenter.join, self._machine)
 
     def update(self, members: list[Member]) -> None:
