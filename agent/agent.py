@@ -95,7 +95,7 @@ from rpc.addresses import has_ipv6
 from rpc.grpc.server import Method, coroutine
 from rpc.long_poll import LongPoll
 from rpc.pool import DEFAULT_QUERY_TIME
-from rpc.security import Security, TlsRules
+from rpc.security import Security
 from server.acl.remote import RemoteTokens
 
 if TYPE_CHECKING:
@@ -603,12 +603,10 @@ class Agent:
                 return error
             return await self.server_role.wait_for_entries()
 
-    def apply_config(self, previous: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:
+    def apply_config(self, previous: Config) -> None:
         """Apply the new configuration to the agent's parts; `previous` is the old one."""
         config = self.config
-        self.security.rules = rules
-        self.apply_limits(config, https)
-        self._configure_checks()
+        self.tls_manager.reload()  # It also applies the limits, and configures the checks.
         self.cache.limit = self.dns_cache.limit = config.cache_limit
         self.http.configure()
         self.dns.reload(config)

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import ssl
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
@@ -20,7 +19,7 @@ from agent.services.registrations import Registrations
 from agent.telemetry.logs import LEVELS, set_level
 from model.durable_files import StorageError
 from model.go.json import JsonError
-from rpc.security import Security, TlsRules
+from rpc.security import Security
 
 log = logging.getLogger("lictor.agent")
 
@@ -52,7 +51,7 @@ class ReloadableAgent(Protocol):
     def registrations(self) -> Registrations:
         """The agent's services and checks, which validate the definitions in the files."""
 
-    def apply_config(self, before: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:
+    def apply_config(self, before: Config) -> None:
         """Apply the new configuration to the agent's parts; `before` is the previous one."""
 
 
@@ -68,9 +67,8 @@ async def reload(agent: ReloadableAgent) -> str:
     try:
         if config.tls.internal_rpc.ca_key_file:
             await asyncio.to_thread(store_server_certificate, config, agent.security.generations.own)
-        rules = rpc_rules(config, agent.tls_manager.credentials)
-        https = https_context(config, agent.tls_manager.credentials)
-        grpc_context(config, agent.tls_manager.credentials)
+        for create in (rpc_rules, https_context, grpc_context):  # A trial: the credentials may still change.
+            create(config, agent.tls_manager.credentials)
         check_tls_for_checks(config)
     except ConfigError as error:
         return str(error)
@@ -83,7 +81,7 @@ async def reload(agent: ReloadableAgent) -> str:
         return str(error)
     previous, agent.config = agent.config, config
     set_level(config.log_level)
-    agent.apply_config(previous, rules, https)
+    agent.apply_config(previous)
     return ""
 
 

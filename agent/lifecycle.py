@@ -302,12 +302,9 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))
     if config.server:
-        manager = agent.tls_manager
         tasks.keep(
             "renewing the server's certificate",
-            lambda: renew_server_certificate(
-                lambda: agent.config, generations, lambda: manager.update(manager.credentials)
-            ),
+            lambda: renew_server_certificate(lambda: agent.config, generations, agent.tls_manager.reload),
         )
     if config.signs_client_certificates:
         tasks.keep(

@@ -315,28 +315,35 @@ class TlsManager:
         self._use_https = use_https
         self._tasks = tasks
         self._retry: asyncio.Task[None] | None = None
+        self._latest = NO_CREDENTIALS
         self.credentials = NO_CREDENTIALS
+        """Those in use: the latest ones, unless the agent's own files are unusable."""
 
     def update(self, given: AutoTlsCredentials) -> None:
-        """Replace the certificate or the CAs; while the agent's own TLS files are unusable, keep trying."""
+        """Replace the certificate or the CAs from the servers."""
+        self._latest = given
+        self.reload()
+
+    def reload(self) -> None:
+        """Use the current files and the latest credentials; while the files are unusable, keep trying."""
         if self._retry is not None:
             self._retry.cancel()
-        self._retry = None if self._apply(given) else self._tasks.run("applying certificates", self._apply_later(given))
+        self._retry = None if self._apply() else self._tasks.run("applying certificates", self._apply_later())
 
-    async def _apply_later(self, given: AutoTlsCredentials) -> None:
+    async def _apply_later(self) -> None:
         backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
         while True:
             await asyncio.sleep(backoff.next_delay())
-            if self._apply(given):
+            if self._apply():
                 return
 
-    def _apply(self, given: AutoTlsCredentials) -> bool:
-        config = self._config()
+    def _apply(self) -> bool:
+        config, given = self._config(), self._latest
         try:
             rules, https = rpc_rules(config, given), https_context(config, given)
             grpc_context(config, given)  # `use_https` needs its files too.
         except (ConfigError, ssl.SSLError, OSError) as error:
-            log.error("cannot use the certificate from the servers: error=%s", error)
+            log.error("cannot use the new certificates, and will try again: error=%s", error)
             return False
         self.credentials = given
         self._security.rules = rules

@@ -198,6 +198,13 @@ class Cluster:
             until(lambda: list_voters() == wanted, PATIENCE)
         assert list_voters() == wanted
 
+    def print_problems(self):
+        """Print the last warnings and errors of each host."""
+        for machine in self.hosts:
+            for log in machine.home.glob(".local/state/lictor/logs/agent*.log"):
+                lines = re.findall(r".*\[(?:WARN|ERROR)\].*", log.read_text(errors="replace"))
+                print(*(f"{machine.name}: {line[:250]}" for line in lines[-8:]), sep="\n")
+
     def verify(self):
         """Bring the cluster back to health, and check its promises."""
         asleep, traffic = self.asleep, self.traffic

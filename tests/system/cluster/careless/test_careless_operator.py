@@ -34,6 +34,7 @@ def test_a_careless_operator_loses_nothing(tmp_path):
     need_program("curl"), need_program(str(Path(sys.executable).with_name("envoy")))
     with Network() as network:
         started, cluster = time.monotonic(), Cluster(network, tmp_path, SEED)
+        network.undo.callback(cluster.print_problems)
         upgrade(cluster)
         cluster.verify()
         for count, procedure in enumerate(draw_procedures(cluster.random)):
