@@ -61,7 +61,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     store = server.fsm.store
     _update_peering_gauges(server, metrics)
     _update_health_gauges(store, metrics)
-    update_expiry_gauges(list_expiries(store), metrics)
+    update_expiry_gauges([*list_expiries(store), *server.ca.list_expiries()], metrics)
     for state in SyncState:
         metrics.set_gauge("mesh.proxies", float(server.proxy_statuses.counts.get(state, 0)), state=state.value)
     metrics.set_gauge("mesh.proxies_admitting_denied", float(server.proxy_statuses.admitting_denied))

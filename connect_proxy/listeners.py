@@ -7,7 +7,7 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -27,6 +27,7 @@ from mesh.intentions import PLAIN_CALLERS
 from mesh.naming import account_in, is_federated
 from mesh.policies.authorization import Authorization
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
+from mesh.snapshot.revocations import find_revoked, list_revocations, list_verifiers
 from model.go.errors import accept_text, format_address, system_text
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -304,6 +305,18 @@ class ProxyListener:
                 )
                 downstream.abort()
 
+    def end_unverified(self, peers: Set[str]) -> None:
+        """End all connections if the roots of one of these peers may have verified any; they have revoked some."""
+        clusters = {cluster.name: cluster for cluster in self.state.snapshot.clusters}
+        if all(peers.isdisjoint(list_verifiers(self.listener, chain, clusters)) for chain in self.listener.chains):
+            return
+        log.info("closing connections, as a root was revoked: listener=%s", self.listener.name)
+        self._tasks.cancel()
+        for downstream in list(self._callers):
+            downstream.abort()
+        for session in list(self._sessions):
+            session.close()
+
     def _authorization_for(self, source: CallerIdentity) -> Authorization | None:
         proxy = self._select_chain(Caller(source.address, [str(source)], source.protocol)).proxy
         return proxy.authorization if isinstance(proxy, TcpProxy) else None
@@ -373,6 +386,10 @@ class Listeners:
 
     async def apply(self, snapshot: Snapshot) -> None:
         """Apply a new snapshot: listeners that stay are not touched, removed ones stop accepting."""
+        earlier = tuple((bundle.peer, bundle.revocations) for bundle in self.state.snapshot.trust)
+        if revoked := find_revoked(earlier, list_revocations(snapshot.trust)):
+            for opened in (*self._retired, *self._open.values()):
+                opened.end_unverified(revoked)
         self.state.update(snapshot)
         for problem in snapshot.problems:
             if problem not in self._problems:

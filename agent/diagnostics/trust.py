@@ -1,7 +1,7 @@
 """Diagnoses what is about to expire, and what is still trusted after its removal. Pure."""
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from agent.diagnostics.findings import Finding, Result, shorten
@@ -16,13 +16,17 @@ class TrustFacts(NamedTuple):
     revocation: RevocationStatus = RevocationStatus()
     deleted_peerings: Sequence[str] = ()
     failing_peerings: Sequence[str] = ()
+    unanswered: Mapping[str, str] = {}
+    """Why the servers have not told something, by what that is."""
 
 
 def diagnose_trust(facts: TrustFacts, now: float) -> Iterator[Finding]:
     """Yield a finding for all that needs attention."""
     problems = [finding for expiry in facts.expiries for finding in _diagnose_expiry(expiry, now)]
     yield from problems
-    if facts.expiries and not problems:
+    for subject, reason in facts.unanswered.items():
+        yield Finding(Result.WARNING, "certificates", f"not checked, {subject}: {reason}")
+    if facts.expiries and not problems and not facts.unanswered:
         first = min(facts.expiries, key=lambda expiry: expiry.not_after)
         text = f"the first to expire is {first.name}, in {_format_span(first.not_after - now)}"
         yield Finding(Result.OK, "certificates", text)
@@ -42,7 +46,7 @@ def diagnose_trust(facts: TrustFacts, now: float) -> Iterator[Finding]:
 
 def _diagnose_expiry(expiry: Expiry, now: float) -> Iterator[Finding]:
     name, advice = expiry.name, expiry.advice
-    subject = "token" if expiry.kind == ExpiryKind.AGENT_TOKEN else "certificates"
+    subject = "token" if expiry.kind in (ExpiryKind.AGENT_TOKEN, ExpiryKind.VAULT_TOKEN) else "certificates"
     if expiry.problem:
         yield Finding(Result.FAULT, subject, f"{name}: {expiry.problem}", advice)
     elif now < expiry.not_before:
@@ -51,7 +55,7 @@ def _diagnose_expiry(expiry: Expiry, now: float) -> Iterator[Finding]:
             "this host's clock is behind, or the issuer's was ahead"
         )
         yield Finding(Result.FAULT, subject, text, f"Check the clock first. {advice}")
-    elif expiry.not_after < now:
+    elif expiry.not_after <= now:
         yield Finding(Result.FAULT, subject, f"{name} has expired", advice)
     elif expiry.not_after - now < (NOTICE if expiry.is_file else expiry.notice):
         yield Finding(Result.WARNING, subject, f"{name} expires in {_format_span(expiry.not_after - now)}", advice)

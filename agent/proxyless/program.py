@@ -29,6 +29,8 @@ MAX_TARGETS, MAX_SERVERS = 256, 64
 """Per program. They count apart, so that no target costs a server its rules."""
 MAX_PROBLEMS = 20
 """Per listener."""
+ROOTS_DELAY = 3.0
+"""Seconds for a server to read the new roots before it drains, or a caller could reconnect with a revoked one."""
 OUTDATED = "its rules are outdated, and admit a call that is now denied"
 
 
@@ -199,11 +201,17 @@ class GrpcProgram:
             self._publish(listener, close_target(key.name, f"{CALLS_FAIL}{error}"))
             return
         listener.port = plan.port
+        revocations: int | None = None
 
         async def translate(snapshot: Snapshot | None) -> None:
+            nonlocal revocations
             listener.called = snapshot.listeners[0].upstream if snapshot and snapshot.listeners else ""
             self._translations += 1
             try:
+                if snapshot is not None and listener.is_server:
+                    earlier, revocations = revocations, snapshot.trust[0].revocations
+                    if earlier not in (None, revocations):
+                        await asyncio.sleep(ROOTS_DELAY)
                 async with self._translating:  # Thousands of rules or endpoints take too long for the event loop.
                     resources = await asyncio.to_thread(_translate, plan, snapshot)
             finally:

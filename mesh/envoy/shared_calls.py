@@ -17,6 +17,7 @@ from mesh.envoy.translate import list_pod_tables, translate_endpoints, translate
 from mesh.requests import Part
 from mesh.snapshot.calls.shared_parts import Outline, TransparentSnapshot, intern
 from mesh.snapshot.parts import Endpoint, Extension, Leaf, Snapshot, Telemetry, TrustBundle
+from mesh.snapshot.revocations import Revocations, list_revocations
 from model.budget import charge
 
 
@@ -30,6 +31,7 @@ class Form(Part, frozen=True):
     counts_traffic: bool
     is_single: bool
     """False for an Envoy with several proxies. Those cannot all have the ports for DNS, and count separately."""
+    revocations: Revocations
 
 
 class SharedTranslation(NamedTuple):
@@ -74,7 +76,9 @@ def add_calls(
         if workload is not None:
             telemetry = replace(telemetry, workload=istio_metrics.hide_workload(workload))
         extensions = select_for_calls(snapshot.extensions)
-        form, resources = intern(Form(extensions, telemetry, envoy_version, admin, counts_traffic, is_single)), {}
+        revocations = list_revocations(snapshot.trust)
+        form = intern(Form(extensions, telemetry, envoy_version, admin, counts_traffic, is_single, revocations))
+        resources = {}
     shared = _translate_calls(snapshot, form)
     for kind, items in shared.resources.items():
         if earlier is None or items is not earlier.shared.resources[kind]:
@@ -100,8 +104,10 @@ def _translate_calls(snapshot: TransparentSnapshot, form: Form) -> SharedTransla
 def _translate_outline(kind: str, outline: Outline, form: Form) -> SharedTranslation:
     charge(50 * len(outline.clusters))
     problems = list[str]()
+    counts = {"": 0, **dict(form.revocations)}
+    trust = tuple(TrustBundle("", (), peer, revocations=count) for peer, count in counts.items())
     parts = Snapshot(
-        *("", kind, "", "", "", Leaf("", "", 0), (TrustBundle("", ()),)),
+        *("", kind, "", "", "", Leaf("", "", 0), trust),
         listeners=outline.listeners,
         routes=tuple(outline.routes.values()),
         clusters=tuple(outline.clusters.values()),

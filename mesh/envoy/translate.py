@@ -60,7 +60,7 @@ from mesh.envoy.resource import (
     with_resources,
 )
 from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions
-from mesh.envoy.retention.chains import prepare_chains
+from mesh.envoy.retention.chains import mark_revocations, prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
 from mesh.envoy.versions import Release, describe_requirement, parse_release
@@ -78,6 +78,7 @@ from mesh.snapshot.parts import (
     Telemetry,
     UdpListener,
 )
+from mesh.snapshot.revocations import Revocations, list_revocations
 from mesh.taps import TapFilter
 from model.budget import BUDGET, charge
 from model.kinds import ServiceKind
@@ -126,11 +127,13 @@ def translate_snapshot(
         if trusts_system_roots(cluster) and not has_system_roots:
             raise ValueError("the agent's host has no bundle of certificate authorities")
         location = istio_metrics.locate_cluster(cluster, telemetry.workload) if telemetry.workload else None
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), for_clusters, envoy_version, location)
+        tls, cluster = cluster.tls, cluster_with_groups(cluster, envoy_version)
+        own = tuple(item for item in revocations if tls is not None and tls.mesh and item[0] == tls.peer)
+        return _translate_cluster(cluster, for_clusters, envoy_version, location, own)
 
     def make_listener(listener: Listener) -> Resource:
         counted_kind = snapshot.kind if counts_traffic else None
-        admissions = describe_admissions(listener, tables_by_name, clusters_by_name)
+        admissions = describe_admissions(listener, tables_by_name, clusters_by_name, revocations)
         listener = listener_with_groups(listener, envoy_version)
         if naming.is_detection(listener.name):  # Logs and extensions are in the chains that lead to it.
             return _translate_listener(listener, admissions, Telemetry(), (), (), release, counted_kind)
@@ -138,7 +141,7 @@ def translate_snapshot(
 
     tables_by_name = {table.name: table for table in snapshot.routes}
     clusters_by_name = {cluster.name: cluster for cluster in snapshot.clusters}
-    telemetry = snapshot.telemetry
+    telemetry, revocations = snapshot.telemetry, list_revocations(snapshot.trust)
     if telemetry.workload is not None and release < istio_metrics.RELEASE:
         problem(describe_requirement(f"the extension {ISTIO_METRICS}", istio_metrics.RELEASE))
         telemetry = msgspec.structs.replace(telemetry, workload=None)
@@ -250,7 +253,11 @@ def list_pod_tables(snapshot: Snapshot) -> Mapping[str, Resource]:
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_cluster(
-    cluster: Cluster, extensions: tuple[Extension, ...], envoy_version: str, location: str | None
+    cluster: Cluster,
+    extensions: tuple[Extension, ...],
+    envoy_version: str,
+    location: str | None,
+    revocations: Revocations,
 ) -> Resource:
     """Translate a cluster. `location` is that in Istio's metrics; None if the proxy has none."""
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
@@ -260,6 +267,7 @@ def _translate_cluster(
     if message.HasField("load_assignment"):
         apply_extensions(message.load_assignment, Assignment(cluster), endpoint_extensions(extensions))
     extend_cluster(message, cluster, envoy_version)
+    mark_revocations(message, revocations)
     return _encode(cluster.name, message, parse_release(envoy_version))._replace(
         comes_last=cluster.discovery == "failover" and not cluster.custom
     )
@@ -324,6 +332,8 @@ def _encode_listener(
     apply_combined(message, listener, telemetry, combined, release)
     is_counted = counted_kind is not None and add_counting(message, listener, counted_kind)
     if listener.custom:
+        for chain in message.filter_chains:
+            mark_revocations(chain, admissions[0].revocations)
         return _encode(listener.name, message, release)._replace(decides_access=listener.chains[0].tls is not None)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)

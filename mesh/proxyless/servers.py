@@ -1,7 +1,7 @@
 """Translates the snapshot of a program's server.
 
-The listener never changes, as that would drain all connections. It denies every call; the rules are in its route.
-Only Node's library, which ignores rules there, gets them in the listener.
+A change of the listener drains all connections, so only the revocation of a root changes it. It denies every call; the
+rules are in its route. Only Node's library, which ignores rules there, gets them in the listener.
 """
 
 from typing import Any, NamedTuple
@@ -38,9 +38,11 @@ def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerR
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     if not authorizations:
         return close_server(server, *snapshot.problems)
+    revocations = snapshot.trust[0].revocations
     try:
         access = grpc_access_rules(authorizations)
-        resources = _encode_resources(server, with_expressions(access) if inverts_case(server.library) else access)
+        access = with_expressions(access) if inverts_case(server.library) else access
+        resources = _encode_resources(server, access, revocations)
         if sum(map(len, resources.values())) > MAX_RULES_BYTES:
             raise Unenforceable(f"rules of more than {MAX_RULES_BYTES} bytes")
     except Unenforceable as error:
@@ -48,7 +50,7 @@ def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerR
     problems, rules = snapshot.problems, authorizations[0]
     if rules.audit_rules is not None or any(item.dry_run or item.action == "audit" for item in rules.policies):
         problems += ("rules in audit mode or in a dry run log nothing",)
-    return ListenerResources(resources, _encode_resources(server, DENY_ALL), problems)
+    return ListenerResources(resources, _encode_resources(server, DENY_ALL, revocations), problems)
 
 
 def close_server(server: GrpcServerAddress, *problems: str) -> ListenerResources:
@@ -56,20 +58,25 @@ def close_server(server: GrpcServerAddress, *problems: str) -> ListenerResources
     return ListenerResources(_encode_resources(server, DENY_ALL), {}, problems)
 
 
-def _encode_resources(server: GrpcServerAddress, rules: dict[str, Any]) -> dict[ResourceKey, bytes]:
+def _encode_resources(
+    server: GrpcServerAddress, rules: dict[str, Any], revocations: int = 0
+) -> dict[ResourceKey, bytes]:
     name, route = server.name, dict[str, Any](match={"prefix": "/"}, non_forwarding_action={})
     table = {"name": name, "virtual_hosts": [{"name": name, "domains": ["*"], "routes": [route]}]}
     if "Node" in server.library:
-        return {(LISTENER, name): _encode_listener(server, rules, route_config=table)}
+        return {(LISTENER, name): _encode_listener(server, rules, revocations, route_config=table)}
     route["typed_per_filter_config"] = {RBAC: pack(rbac_pb2.RBACPerRoute(rbac={"rules": rules}))}
+    rds = {"route_config_name": name, "config_source": ADS}
     return {
-        (LISTENER, name): _encode_listener(server, DENY_ALL, rds={"route_config_name": name, "config_source": ADS}),
+        (LISTENER, name): _encode_listener(server, DENY_ALL, revocations, rds=rds),
         (ROUTES, name): encode(route_pb2.RouteConfiguration(**table)),
     }
 
 
-def _encode_listener(server: GrpcServerAddress, rules: dict[str, Any], **routes: Any) -> bytes:
+def _encode_listener(server: GrpcServerAddress, rules: dict[str, Any], revocations: int, **routes: Any) -> bytes:
     manager = connection_manager(named_config(RBAC, rbac_pb2.RBAC(rules=rules)), **routes)
+    if revocations:  # Libraries compare only what they use, such as the names of filters.
+        manager.http_filters[-1].name += f".{revocations}"
     tls = tls_pb2.DownstreamTlsContext(common_tls_context=tls_context(), require_client_certificate={"value": True})
     chain = {
         "name": "mesh",

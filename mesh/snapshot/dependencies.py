@@ -72,7 +72,7 @@ from model.structs.config_rpc import (
     ServiceConfigRequest,
     ServiceConfigResponse,
 )
-from model.structs.connect import IndexedCARoots, LeafRequest, LeafResponse
+from model.structs.connect import IndexedCARoots, LeafRequest, LeafResponse, count_revocations
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryChainRequest, DiscoveryChainResponse
 from model.structs.intentions import (
     IndexedIntentionMatches,
@@ -218,7 +218,7 @@ class Roots(Dependency[TrustBundle], frozen=True):
     def extract(self, reply: IndexedCARoots) -> TrustBundle:
         roots = sorted(reply.roots or (), key=lambda root: root.id != reply.active_root_id)
         pems = dict.fromkeys(pem for root in roots for pem in (root.root_cert, *(root.intermediate_certs or ())))
-        return TrustBundle(reply.trust_domain, tuple(pems))
+        return TrustBundle(reply.trust_domain, tuple(pems), revocations=count_revocations(roots))
 
 
 class EnabledFeatures(Dependency[frozenset[str]], frozen=True):
@@ -298,7 +298,8 @@ class CallingPeers(Dependency[PeerAccess], frozen=True):
 
 
 def _convert_bundle(bundle: PeeringTrustBundle, further_ports_only: bool = False) -> TrustBundle:
-    return TrustBundle(bundle.trust_domain, tuple(bundle.root_pems or ()), bundle.peer_name, further_ports_only)
+    roots = tuple(bundle.root_pems or ())
+    return TrustBundle(bundle.trust_domain, roots, bundle.peer_name, further_ports_only, bundle.revocations)
 
 
 class Rules(NamedTuple):

@@ -46,6 +46,8 @@ class TrustBundle(Part, frozen=True):
     peer: str = ""
     further_ports_only: bool = False
     """Whether the peer reaches the default port of the service that asked only by the routes of mesh gateways."""
+    revocations: int = 0
+    """How often its cluster has revoked roots; see `mesh.snapshot.revocations`."""
 
 
 class KeyPair(Part, frozen=True):

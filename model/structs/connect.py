@@ -1,5 +1,6 @@
 """The Connect CA: roots, configuration, leaf certificates, SPIFFE's bundles and JWT-SVIDs."""
 
+from collections.abc import Iterable
 from typing import Annotated, Any
 
 from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, OwnNamespace, Wire
@@ -19,6 +20,8 @@ class CARoot(Wire, frozen=True):
     not_before: GoTime = ZERO_TIME
     private_key_bits: int = 0
     private_key_type: str = ""
+    revocations: Annotated[int, HIDDEN, WIRE_OMIT] = 0
+    """In the active root: how often earlier ones were revoked."""
     root_cert: str = ""
     rotated_out_at: Annotated[GoTime, HIDDEN] = ZERO_TIME
     serial_number: int = 0
@@ -27,6 +30,11 @@ class CARoot(Wire, frozen=True):
     signing_key_id: str = ""
     create_index: int = 0
     modify_index: int = 0
+
+
+def count_revocations(roots: Iterable[CARoot]) -> int:
+    """Return how often a cluster with these roots has revoked earlier ones."""
+    return next((root.revocations for root in roots if root.active), 0)
 
 
 class IndexedCARoots(Meta, frozen=True):

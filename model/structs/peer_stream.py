@@ -154,7 +154,7 @@ _MESSAGES: dict[type, Message[Any]] = {
         Message(ServiceNames, services=1),
         Message(Instances, nodes=(1, _INSTANCE)),
         Message(ServerAddresses, addresses=1),
-        peering_messages.BUNDLE.select("trust_domain", "root_pems", "exported_partition"),
+        peering_messages.BUNDLE.select("trust_domain", "root_pems", "exported_partition", "revocations"),
         Message(ExchangeSecretRequest, peer_id=1, establishment_secret=2),
         Message(ExchangeSecretResponse, stream_secret=1),
     )

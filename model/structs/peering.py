@@ -115,6 +115,8 @@ class PeeringTrustBundle(Wire, frozen=True):
     partition: Annotated[str, OMIT] = ""
     root_pems: Annotated[list[str] | None, Name("RootPEMs")] = None
     exported_partition: Annotated[str, OMIT] = ""
+    revocations: Annotated[int, HIDDEN, WIRE_OMIT] = 0
+    """See `CARoot`."""
     create_index: int = 0
     modify_index: int = 0
 

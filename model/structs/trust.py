@@ -19,6 +19,7 @@ class ExpiryKind(StrEnum):
     AGENT_CA = "agent-ca"
     AGENT_TOKEN = "agent-token"
     MESH_CA = "mesh-ca"
+    VAULT_TOKEN = "vault-token"
     PEER_ROOTS = "peer-roots"
     TRUST_DOMAIN_ROOTS = "trust-domain-roots"
     INLINE_CERTIFICATE = "inline-certificate"

@@ -30,6 +30,7 @@ from model.kinds import ServiceKind
 from model.names import NodeName
 from model.namespaces import is_valid_name, stored
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
+from model.structs.trust import Expiry
 from server.certificate_authority import roots
 from server.certificate_authority.builtin import NOT_INITIALIZED, ApplyCommand, BuiltinProvider
 from server.certificate_authority.limits import SigningLimits
@@ -169,6 +170,10 @@ class CertificateAuthority:
         if self._current_provider is not None:
             await self._current_provider[1].renew_access()
 
+    def list_expiries(self) -> list[Expiry]:
+        """Return the credentials of the provider in use that expire; only a leader knows them."""
+        return self._current_provider[1].list_expiries() if self._current_provider is not None else []
+
     async def maintain(self) -> None:
         """Run due maintenance; called twice a minute while this server leads. Raises RpcError, RaftError."""
         if self._state().config is None:
@@ -253,8 +258,7 @@ class CertificateAuthority:
         """Stop trusting some roots, but not the active one. Raises RpcError, RaftError."""
         async with self.changes:
             current, index = self._state().list_roots()
-            remaining = [root for root in current if root.active or root.id not in root_ids]
-            if not await self._change(CARequest(op="set-roots", index=index, roots=remaining)):
+            if not await self._change(CARequest(op="set-roots", index=index, roots=roots.revoke(current, root_ids))):
                 raise RpcError("the roots were changed at the same time")
 
     async def _install(

@@ -18,6 +18,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
+from model.structs.trust import Expiry
 from server.certificate_authority.provider import IssuingRoot, LeafRequest, SignIntermediate
 from server.certificate_authority.settings import Settings, parse_config
 from server.state.connect_ca import ConnectCa
@@ -200,6 +201,10 @@ class BuiltinProvider:
 
     async def renew_access(self) -> None:
         """Do nothing: the built-in provider needs no credentials."""
+
+    def list_expiries(self) -> list[Expiry]:
+        """Return nothing: there are no credentials."""
+        return []
 
     async def retire(self, successor: str) -> None:
         """Delete the keys that no longer sign."""

@@ -8,6 +8,7 @@ from cryptography import x509
 from mesh.identity.certificates import IssuedCertificate
 from mesh.naming import Identity
 from model.structs.connect import CARoot
+from model.structs.trust import Expiry
 
 SignIntermediate = Callable[[str], Awaitable[str]]
 """Has a CSR (PEM) for an intermediate certificate signed, and returns the certificate (PEM). Raises RpcError."""
@@ -79,6 +80,9 @@ class Provider(Protocol):
 
     async def renew_access(self) -> None:
         """Renew the provider's own credentials; if it has any, called every second while this server leads."""
+
+    def list_expiries(self) -> list[Expiry]:
+        """Return those of the provider's own credentials that an operator may have to replace."""
 
     async def retire(self, successor: str) -> None:
         """Clean up: a configuration with the provider `successor` has replaced this one."""

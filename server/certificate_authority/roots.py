@@ -1,13 +1,13 @@
 """The rows of the CA's roots: created from certificates, rotated, removed when expired. All pure."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 from cryptography import x509
 
 from mesh.identity import certificates
 from model.go.time import ZERO_TIME, GoTime
-from model.structs.connect import CARoot
+from model.structs.connect import CARoot, count_revocations
 from server.certificate_authority.provider import IssuingRoot
 
 RENEW_AT = 0.5
@@ -71,9 +71,9 @@ def is_renewal_due(certificate: x509.Certificate, now: float) -> bool:
     return now >= begin + (end - begin) * RENEW_AT
 
 
-def rotate(current: Iterable[CARoot], new: CARoot, now: float) -> list[CARoot]:
+def rotate(current: Sequence[CARoot], new: CARoot, now: float) -> list[CARoot]:
     """Return the roots with `new` as the active one; earlier ones stay trusted, for the leaves under them."""
-    rows = []
+    rows, new = [], msgspec.structs.replace(new, revocations=count_revocations(current))
     for row in current:
         if row.id != new.id:
             rotated = msgspec.structs.replace(row, active=False, rotated_out_at=GoTime.from_unix(now))
@@ -81,6 +81,15 @@ def rotate(current: Iterable[CARoot], new: CARoot, now: float) -> list[CARoot]:
         elif row.active:
             new = msgspec.structs.replace(new, intermediate_certs=_merge_intermediates(row, new))
     return [*rows, new]
+
+
+def revoke(current: Iterable[CARoot], root_ids: Collection[str]) -> list[CARoot]:
+    """Return the roots without some, but with the active one, which counts the revocation."""
+    return [
+        msgspec.structs.replace(row, revocations=row.revocations + 1) if row.active else row
+        for row in current
+        if row.active or row.id not in root_ids
+    ]
 
 
 def _merge_intermediates(old_root: CARoot, new: CARoot) -> list[str] | None:

@@ -33,7 +33,7 @@ from model.go.time import GoTime
 from model.store.topics import Topic
 from model.store.watches import ChangesDuringRead, Watch
 from model.structs.catalog import CheckServiceNode, ServiceRef
-from model.structs.connect import CARoot
+from model.structs.connect import CARoot, count_revocations
 from model.structs.peer_stream import (
     ADDRESSES,
     BUNDLE,
@@ -318,7 +318,11 @@ class PeerStream:
         while True:
             context, watch = self._context, Watch()
             roots, _ = context.fsm.store.connect_ca.list_roots(watch)
-            bundle = PeeringTrustBundle(trust_domain=context.ca.trust_domain, root_pems=exported_roots(roots))
+            bundle = PeeringTrustBundle(
+                trust_domain=context.ca.trust_domain,
+                root_pems=exported_roots(roots),
+                revocations=count_revocations(roots),
+            )
             if sent != bundle:
                 sent = bundle
                 await self._send_resource(BUNDLE, "roots", encode(bundle))
@@ -527,7 +531,10 @@ class PeerStream:
         if row is not None and row.peer_id and roots and set(roots) != set(row.peer_ca_pems or ()):
             await change_peering(self._context, row, peer_ca_pems=roots)  # Those of its token may have been retired.
         self._bundle = PeeringTrustBundle(
-            trust_domain=bundle.trust_domain, peer_name=self._peering.name, root_pems=roots
+            trust_domain=bundle.trust_domain,
+            peer_name=self._peering.name,
+            root_pems=roots,
+            revocations=bundle.revocations,
         )
         await self._trust_roots()
 
@@ -551,7 +558,7 @@ class PeerStream:
                 if stored is not None and stored.root_pems:  # They are of the cluster that had this name.
                     emptied = PeeringTrustBundle(trust_domain=stored.trust_domain, peer_name=self._peering.name)
                     await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, emptied)
-            elif stored is None or (stored.trust_domain, stored.root_pems) != (bundle.trust_domain, bundle.root_pems):
+            elif stored is None or _describe_trust(stored) != _describe_trust(bundle):
                 # Each stream sends it again, and a write wakes all proxies.
                 await propose(self._context, CommandType.PEERING_TRUST_BUNDLE, bundle)
 
@@ -628,3 +635,7 @@ async def apply_changes(context: Context, pending: Iterable[Change | None]) -> N
 def _first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
     first = group.exceptions[0]
     return _first_exception(first) if isinstance(first, BaseExceptionGroup) else first
+
+
+def _describe_trust(bundle: PeeringTrustBundle) -> tuple[object, ...]:
+    return bundle.trust_domain, bundle.root_pems, bundle.revocations

@@ -4,6 +4,8 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+import msgspec
+
 from mesh.entries.external_hosts import parse_network
 from mesh.envoy.system_roots import CERTIFICATE
 from mesh.naming import LOCAL_GATEWAY_STATS, PASSTHROUGH_CLUSTER, POD_ADDRESS_STATS, outbound_stats, owned_name
@@ -13,6 +15,7 @@ from mesh.policies.token_keys import TokenKey, is_key_withdrawn, list_token_keys
 from mesh.requests import Normalization, Part, RequestMatch, Route
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy, UdpTunnel
+from mesh.snapshot.revocations import Revocations, find_revoked, list_verifiers
 
 _CLOSED = "closed"
 _OPEN = Authorization("", "", plain=True)
@@ -67,6 +70,8 @@ class Admission(Part, frozen=True):
     """What happens to a request before those rules see it."""
     token_keys: tuple[TokenKey, ...] = ()
     """These matter only for new requests; see `withdraws_keys`."""
+    revocations: Revocations = ()
+    """Of all clusters whose roots verify its connections."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -100,13 +105,19 @@ class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
 
 
 def describe_admissions(
-    listener: Listener, tables: Mapping[str, RouteTable], clusters: Mapping[str, Cluster]
+    listener: Listener, tables: Mapping[str, RouteTable], clusters: Mapping[str, Cluster], revocations: Revocations
 ) -> tuple[Admission, ...]:
     """Return the admissions of a listener's chains, the default one last, without the guards among their filters."""
     chains = (*listener.chains, *filter(None, (listener.default,)))
-    if listener.direction == "outbound" and (listener.redirected or listener.upstream):
-        return tuple(_describe_outbound(chain, tables, clusters) for chain in chains)
-    return tuple(_describe_inbound(listener, chain, tables) for chain in chains)
+    is_outbound = listener.direction == "outbound" and (listener.redirected or listener.upstream)
+    admissions, counts = [], dict(revocations)
+    for chain in chains:
+        item = (
+            _describe_outbound(chain, tables, clusters) if is_outbound else _describe_inbound(listener, chain, tables)
+        )
+        own = tuple((peer, counts.get(peer, 0)) for peer in list_verifiers(listener, chain, clusters))
+        admissions.append(msgspec.structs.replace(item, revocations=own))
+    return tuple(admissions)
 
 
 @functools.lru_cache(4096)
@@ -292,6 +303,8 @@ def admits_all(earlier: Admission, later: Admission) -> bool:
     if earlier == later:
         return True
     if not set(later.guards) <= set(earlier.guards) or _needs_other_tokens(earlier, later):
+        return False
+    if find_revoked(earlier.revocations, later.revocations):
         return False
     if earlier.is_http and not set(earlier.relayed_names) <= set(later.relayed_names):
         return False

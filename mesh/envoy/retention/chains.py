@@ -17,6 +17,7 @@ from mesh.envoy.retention.guards import is_guard
 from mesh.envoy.versions import RETIRED_CHAINS, Release
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import Listener
+from mesh.snapshot.revocations import Revocations
 
 _Manager = http_connection_manager_pb2.HttpConnectionManager
 _NO_SCRIPT = pack(lua_pb2.Lua())
@@ -41,6 +42,7 @@ def prepare_chains(
         message.ClearField("default_filter_chain")
     chains = []
     for chain, admission in zip(message.filter_chains, admissions, strict=False):
+        mark_revocations(chain, admission.revocations)
         chain.name = _digest(listener.name.encode() + chain.SerializeToString(deterministic=True))
         guards = _digest_guards(chain.filters)
         if admission.is_http:
@@ -59,6 +61,12 @@ def prepare_chains(
         message.filter_chain_matcher.CopyFrom(chain_matcher(listener, [name for name, _ in chains]))
     role = f"{listener.direction} {listener.name.partition(':')[0]} {listener.upstream}"
     return ListenerLayout(settings, role, listener.port, tuple(chains), can_retire, is_counted)
+
+
+def mark_revocations(message: Message, revocations: Revocations) -> None:
+    """Make a chain or a cluster another one for Envoy with each revocation, so that its connections are not reused."""
+    if counts := " ".join(f"{peer}:{count}" for peer, count in revocations if count):
+        message.metadata.filter_metadata["lictor.roots"]["revocations"] = counts
 
 
 def _needs_matcher(listener: Listener) -> bool:

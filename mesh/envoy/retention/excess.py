@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions, find_allowed, withdraws_keys
 from mesh.snapshot.parts import Snapshot
+from mesh.snapshot.revocations import list_revocations
 
 ListenerRules = Mapping[str, ListenerLayout]
 """The listeners of one proxy that decide on access, by name."""
@@ -25,7 +26,7 @@ def describe_rules(snapshot: Snapshot) -> ListenerRules:
     tables, rules = {table.name: table for table in snapshot.routes}, {}
     for listener in snapshot.listeners:
         if listener.direction == "inbound":
-            admissions = describe_admissions(listener, tables, {})
+            admissions = describe_admissions(listener, tables, {}, list_revocations(snapshot.trust))
             chains = tuple((" ".join(admission.purposes), admission) for admission in admissions)
             rules[listener.name] = ListenerLayout("", "inbound", listener.port, chains, False, False)
     return rules

@@ -71,6 +71,7 @@ BUNDLE = Message(
     exported_partition=5,
     create_index=6,
     modify_index=7,
+    revocations=1000,  # Not in Consul's message.
 )
 SECRETS = Message(
     PeeringSecrets,

@@ -23,6 +23,8 @@ class Lease(NamedTuple):
     """Seconds from `granted` until it expires; 0 means never."""
     renewable: bool = False
     first_ttl: float = 0.0
+    has_ended: bool = False
+    """Whether Vault no longer knows it."""
 
     def __repr__(self) -> str:
         return f"Lease({self.granted}, {self.ttl}, {self.renewable})"  # The token is a secret.
@@ -36,6 +38,17 @@ class Lease(NamedTuple):
     def is_expired(self, now: float) -> bool:
         """Return whether it has expired."""
         return bool(self.ttl) and now >= self.granted + self.ttl
+
+    def find_remaining(self, now: float) -> float | None:
+        """Return the seconds until it expires; None if it never does."""
+        if self.has_ended:
+            return 0.0
+        return self.granted + self.ttl - now if self.ttl else None
+
+    def after_refusal(self, now: float) -> "Lease":
+        """Return the token after Vault has refused to renew it. An operator may correct its policy in time."""
+        remaining = max(0, round(self.granted + self.ttl - now))
+        return self._replace(granted=now, ttl=remaining, has_ended=not remaining)
 
     def after_renewal(self, auth: Mapping[str, Any], now: float) -> "Lease":
         """Return the token after its renewal; `auth` is from Vault's response."""
@@ -53,8 +66,9 @@ def from_login(auth: Mapping[str, Any], now: float) -> Lease | None:
 
 def from_lookup(token: str, data: Mapping[str, Any], now: float) -> Lease:
     """Return the lease of a configured token, from Vault's description of it."""
-    ttl = _number(data, "ttl")
-    return Lease(token, now, ttl, data.get("renewable") is True, min(ttl, _number(data, "creation_ttl") or ttl))
+    remaining = _number(data, "ttl")
+    ttl = max(remaining, _number(data, "creation_ttl")) if remaining else 0.0
+    return Lease(token, now + remaining - ttl, ttl, data.get("renewable") is True, ttl)
 
 
 def _number(fields: Mapping[str, Any], name: str) -> float:

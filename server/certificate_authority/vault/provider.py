@@ -14,6 +14,7 @@ from mesh.identity.certificates import IssuedCertificate
 from mesh.naming import CaIdentity
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration, CARoot
+from model.structs.trust import Expiry
 from server.certificate_authority import roots
 from server.certificate_authority.provider import IssuingRoot, LeafRequest, SignIntermediate
 from server.certificate_authority.settings import parse_config
@@ -140,6 +141,10 @@ class VaultProvider:
     async def renew_access(self) -> None:
         """Renew the token in time."""
         await self._session.renew_access()
+
+    def list_expiries(self) -> list[Expiry]:
+        """Return the configured token, if it expires."""
+        return self._session.list_expiries()
 
     async def retire(self, successor: str) -> None:
         """Revoke the token. The data in Vault stays with its owners."""

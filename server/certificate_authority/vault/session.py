@@ -12,6 +12,7 @@ from http_client.request import Tls
 from model.errors import RpcError
 from model.go.errors import go_text
 from model.go.json import JsonError, encode_json, parse_json
+from model.structs.trust import NOTICE, Expiry, ExpiryKind
 from rpc.contexts import AuthorityError, client_context, skip_verification, trusting_context, use_certificate
 from server.acl.login import http_request
 from server.acl.login.http_request import HttpRequest, RequestFailed
@@ -35,6 +36,7 @@ MAX_CREDENTIAL = 64 << 10
 """Maximum size of a credential file, in bytes."""
 REVOCATION_GRACE = 5.0
 """Seconds after a login before a refusal may mean that the token was revoked."""
+_INVALID_TOKEN = ("invalid token", "bad token")
 
 
 class VaultSession:
@@ -71,6 +73,15 @@ class VaultSession:
                 else:
                     await self._renew(self._lease)
 
+    def list_expiries(self) -> list[Expiry]:
+        """Return the configured token if it expires. One from a login is replaced in time."""
+        current = self._lease if not self._settings.auth_method.type else None
+        if current is None or (remaining := current.find_remaining(time.monotonic())) is None:
+            return []
+        name, advice = "the CA's Vault token", "Set a periodic one, or an auth method: `lictor connect ca set-config`."
+        notice = min(NOTICE, current.first_ttl / 3) or NOTICE  # It is renewed after half of its lifetime.
+        return [Expiry(ExpiryKind.VAULT_TOKEN, name, time.time() + remaining, notice=notice, advice=advice)]
+
     async def revoke_token(self) -> None:
         """Revoke a token that a login granted, which would otherwise stay valid until it expires."""
         if self._lease is not None and self._settings.auth_method.type:
@@ -99,14 +110,12 @@ class VaultSession:
         elif self._settings.auth_method.type:
             self._lease = await self._log_in()
         else:
-            now = time.monotonic()
-            remaining = max(0, round(old.granted + old.ttl - now))
+            self._lease = old.after_refusal(time.monotonic())
             log.warning(
                 "the CA's Vault token expires soon and cannot be renewed: seconds=%d error=%s",
-                remaining,
+                self._lease.ttl,
                 to_error(request, response),
             )
-            self._lease = old._replace(granted=now, ttl=remaining)  # An operator may correct its policy in time.
 
     async def _log_in(self) -> Lease:
         """Log in, or look up the lifetime of the configured token."""
@@ -116,6 +125,8 @@ class VaultSession:
             response = await self._request(lookup, settings.token)
             if response.is_temporary_failure:  # Without its lifetime, the token would never be renewed.
                 raise to_error(lookup, response)
+            if any(text in error for error in response.errors for text in _INVALID_TOKEN):
+                return Lease(settings.token, time.monotonic(), has_ended=True)
             # The policy may forbid the lookup; an invalid token fails when it is used.
             return lease.from_lookup(settings.token, response.data if response.is_ok else {}, time.monotonic())
         contents = {

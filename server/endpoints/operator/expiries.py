@@ -23,4 +23,6 @@ def list_visible(context: Context, args: DCSpecificRequest, watch: Watch | None)
         entry_kind = EntryKind.TRUST_DOMAIN if kind is ExpiryKind.TRUST_DOMAIN_ROOTS else EntryKind.INLINE_CERTIFICATE
         return can_read(authz.within(namespace), entry_kind, name, namespace)
 
-    return IndexedExpiries(expiries=list_expiries(store, may_read), index=store.connect_ca.list_roots(watch)[1])
+    credentials = context.ca.list_expiries() if authz.allowed("operator", "read") else []
+    expiries = [*list_expiries(store, may_read), *credentials]
+    return IndexedExpiries(expiries=expiries, index=store.connect_ca.list_roots(watch)[1])

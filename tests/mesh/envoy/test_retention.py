@@ -690,7 +690,7 @@ def test_one_more_ca_for_clients_admits_all_earlier_clients():
     def describe(*blocks):
         pem = "".join(f"-----BEGIN {kind}-----\n{text}\n-----END {kind}-----\n" for kind, text in blocks)
         chain = FilterChain(HttpProxy("routes"), "edge", tls=ServerTls(mutual=False, client_roots=pem))
-        return describe_admissions(Listener("edge", "::", 443, "outbound", (chain,)), {}, {})[0]
+        return describe_admissions(Listener("edge", "::", 443, "outbound", (chain,)), {}, {}, ())[0]
 
     first, second = ("CERTIFICATE", "a"), ("CERTIFICATE", "b")
     widening = describe(first, ("X509 CRL", "c")), describe(first), describe(second, first), describe()

@@ -98,6 +98,8 @@ async def test_a_revocation_waits_for_other_datacenters_until_its_deadline(serve
     assert await advance() == (1, False, ["dc2"])  # A restart forgets it, too.
     await server.call("ConnectCA.Revoke", wait=0)
     assert await advance() == (1, True, [])
+    await server.call("ConnectCA.Rotate")
+    assert server.store.connect_ca.active_root().revocations == 1, "a rotation must not look like another revocation"
 
 
 @pytest.mark.parametrize("revokes", [False, True])

@@ -313,6 +313,18 @@ async def test_a_configured_token_is_renewed_while_vault_allows_it(
     assert token not in caplog.text
 
 
+async def test_a_configured_token_is_listed_until_and_after_its_end(vault: Vault) -> None:
+    async def list_expiries(token):
+        kept = session.VaultSession(read_settings(configuration(vault, "x", Token=token).config))
+        await kept.renew_access()
+        return [(round((item.not_after - time.time()) / 60), round(item.notice / 60)) for item in kept.list_expiries()]
+
+    token = vault.token(OWN_TOKEN, ttl="1h", renewable=False)
+    assert await list_expiries(token) == [(60, 20)]
+    vault.ask("POST", "auth/token/revoke", {"token": token})
+    assert await list_expiries(token) == [(0, 30 * 24 * 60)]
+
+
 class Cable:
     """A relay to Vault that can be cut."""
 

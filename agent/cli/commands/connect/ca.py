@@ -136,7 +136,7 @@ def _await_revocation(api: ApiClient, wait: int) -> int:
         )
     datacenters = printable(", ".join(status["Datacenters"]))
     print(f"The earlier roots are revoked, and no registered proxy in {datacenters} trusts them any more.")
-    print("Open connections stay; restart a proxy to end them.")
+    print("The proxies close their open connections, since a stolen key may have opened any of them.")
     print("Save a new snapshot: a cluster that is rebuilt from an older one has its roots.")
     return 0
 

@@ -160,3 +160,11 @@ def test_a_token_is_renewed_at_half_its_life_and_replaced_near_its_end() -> None
     assert last.next_action(1101.0) is LeaseAction.KEEP and last.next_action(1115.0) is LeaseAction.REPLACE
     assert Lease("t", 0.0).next_action(1e9) is LeaseAction.KEEP  # One that never expires.
     assert lease.from_login({"client_token": 5}, 0.0) is None
+
+
+def test_a_configured_token_keeps_its_end_whoever_looks_it_up() -> None:
+    old = lease.from_lookup("t", {"ttl": 40, "creation_ttl": 100, "renewable": True}, 1000.0)
+    assert old.next_action(1000.0) is LeaseAction.RENEW
+    assert old.find_remaining(1010.0) == old.after_refusal(1005.0).find_remaining(1010.0) == 30
+    assert old.after_refusal(1040.0).find_remaining(2000.0) == 0
+    assert lease.from_lookup("t", {"ttl": 0, "creation_ttl": 0}, 1000.0).find_remaining(2000.0) is None

@@ -1,12 +1,17 @@
 """The mesh's root is replaced and revoked, and a deleted peering ends on both sides."""
 
+import contextlib
 import json
+import socket
+import ssl
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.netns import Network
+from tests.support.stolen_keys import create_thief_context
 from tests.support.tools import need_program
 from tests.support.waiting import until
 from tests.system.cluster.security.guides import APPLICATION, Calls, connect_peers
@@ -21,9 +26,9 @@ def list_roots(machine):
     return [root["ID"] for root in json.loads(machine.get("/v1/connect/ca/roots"))["Roots"]]
 
 
-def start_sidecar(machine, service, flags):
+def start_sidecar(machine, service, flags, proxy="envoy"):
     machine.type(f"lictor services register -name={service} {flags}")
-    machine.type(f"nohup lictor connect envoy -sidecar-for {service} >{service}.log 2>&1 &")
+    machine.type(f"nohup lictor connect {proxy} -sidecar-for {service} >{service}.log 2>&1 &")
 
 
 def signal_agent(machine, name):
@@ -86,6 +91,48 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         assert "may still be trusted by 1 proxy in dc1" in server.run("lictor check")[1]
         callee.type("lictor cluster start")
         until(lambda: "a revoked root" not in server.run("lictor check")[1], 120)
+
+
+@pytest.mark.parametrize("proxy", ["envoy", "proxy"])
+def test_a_revocation_ends_the_connections_of_a_stolen_key_here_and_at_a_peer(tmp_path, proxy):
+    need_program(str(Path(sys.executable).with_name("envoy")))
+    with Network() as network:
+        east, west = machines = [Machine(network, name, tmp_path) for name in ("east", "west")]
+        east.type("lictor cluster init && lictor intention create web api"), west.type("lictor cluster init")
+        connect_peers(east, west)
+        sources = [{"Name": "web", "Peer": "peer", "Action": "allow"}]
+        exports = [{"Name": "api", "Consumers": [{"Peer": "peer"}]}]
+        for entry in (
+            {"Kind": "service-intentions", "Name": "api", "Sources": sources},
+            {"Kind": "exported-services", "Name": "default", "Services": exports},
+        ):
+            west.write("entry.json", json.dumps(entry))
+            west.type("lictor config write entry.json")
+        leaf = json.loads(east.get("/v1/agent/connect/ca/leaf/web"))
+        (tmp_path / "stolen.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+        context = create_thief_context(tmp_path / "stolen.pem")
+        name = f"api.default.default.peer.external.{json.loads(west.get('/v1/connect/ca/roots'))['TrustDomain']}"
+        for machine in machines:
+            machine.type(APPLICATION)
+            start_sidecar(machine, "api", "-port=8000 -sidecar", proxy)
+            target = f"--resolve {name}:21000:{machine.host.address} https://{name}:21000/"
+            east.until(f"curl -sSk -m 5 --cert {tmp_path}/stolen.pem {target}", "Directory listing")
+
+        def connect(machine):
+            with east.host.inside():
+                connection = socket.create_connection((machine.host.address, 21000), 30)
+            return network.undo.enter_context(context.wrap_socket(connection, server_hostname=name))
+
+        early, late = [list(map(connect, machines)) for _ in range(2)]
+        east.type("lictor connect ca rotate && lictor connect status -wait")
+        time.sleep(7)  # Envoy's drain time.
+        for connection in early:
+            connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            assert b" 200 " in connection.recv(100)
+        east.type("lictor connect ca revoke")
+        for connection in late:
+            with contextlib.suppress(ConnectionError, ssl.SSLError):
+                assert connection.recv(100) == b""
 
 
 def test_a_client_that_was_cut_off_during_a_revocation_comes_back(tmp_path):

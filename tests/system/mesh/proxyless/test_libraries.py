@@ -6,16 +6,18 @@ import socket
 import threading
 import time
 from collections import Counter
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from queue import SimpleQueue
 
 import grpc
 import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
+from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
 
 from mesh.envoy.resource import LISTENER
 from mesh.services.native import DISCOVERY_METHOD
 from tests.support.process import free_ports
+from tests.support.stolen_keys import create_thief_context
 from tests.support.waiting import until
 from tests.system.mesh.live.mesh import running_mesh
 from tests.system.mesh.proxyless.programs import DENIED, LIBRARIES, UNAVAILABLE, Programs, shares_commands
@@ -234,6 +236,34 @@ def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, progr
     mesh.write("service-intentions", "*", Sources=[{"Name": "*", "Action": "deny"}])
     for library in LIBRARIES:
         programs["go"].expect(DENIED, library)
+
+
+def test_a_revocation_ends_the_connections_of_a_stolen_key(mesh, programs, tmp_path):
+    leaf = mesh.agent.json("GET", "/v1/agent/connect/ca/leaf/go")
+    (tmp_path / "stolen.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    context = create_thief_context(tmp_path / "stolen.pem")
+    context.set_alpn_protocols(["h2"])
+
+    def connect(library):
+        port = mesh.agent.json("GET", f"/v1/agent/service/{library}")["Port"]
+        connection = mesh.enter_context(context.wrap_socket(socket.create_connection(("127.0.0.1", port), 60)))
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + SettingsFrame().serialize())
+        received = mesh.enter_context(connection.makefile("rb"))
+        while header := received.read(9):
+            frame, length = Frame.parse_frame_header(memoryview(header))
+            received.read(length)
+            if isinstance(frame, SettingsFrame) and not frame.flags:
+                connection.sendall(SettingsFrame(flags=["ACK"]).serialize())
+            yield type(frame)
+
+    connections = {library: connect(library) for library in LIBRARIES}
+    assert all(SettingsFrame in events for events in connections.values())
+    mesh.agent.cli("connect", "ca", "rotate", "-revoke")
+    for library, events in connections.items():
+        assert GoAwayFrame in events, library
+        with suppress(OSError):
+            assert SettingsFrame not in connect(library), library
+        programs["go"].expect(library, library)
 
 
 def test_a_programs_stream_outlasts_the_agent(mesh, tmp_path_factory):
