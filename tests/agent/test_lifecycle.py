@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import socket
+import time
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ from agent.config.load import load_config
 from agent.config.settings import Config
 from agent.host.shutdown_signal import ShutdownSignal
 from agent.lifecycle import StartError, run_until_closed
+from agent.security.tls_contexts import AutoTlsCredentials
+from mesh.identity.agent_ca import create_authority
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from tests.support.process import free_ports
@@ -104,3 +107,15 @@ async def test_the_first_shutdown_request_wins() -> None:
     ending.request(exit_code=1)
     await ending.wait()
     assert (ending.is_requested, ending.leaves_cluster, ending.exit_code) == (True, True, 0)
+
+
+async def test_a_reload_keeps_the_roots_that_arrive_during_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = _config(tmp_path, http=_free_port(), server=_free_port(), serf_lan=_free_port())
+    async with run_until_closed(config, ["-dev", f"-config-file={tmp_path}/agent.hcl"]) as agent:
+
+        async def receive_roots(config: Config) -> None:
+            agent.tls_manager.update(AutoTlsCredentials(roots=create_authority(time.time(), 1).certificate))
+
+        monkeypatch.setattr(agent.registrations, "reload", receive_roots)
+        assert await agent.reload() == ""
+        assert len(agent.security.rules.mesh_authorities) == 1

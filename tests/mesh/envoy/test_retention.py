@@ -118,6 +118,24 @@ def lua(script):
 LOGS = {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}}
 
 
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+@pytest.mark.parametrize("reconnects", [False, True])
+async def test_a_revoked_root_ends_the_connections_of_the_mesh_and_no_others(protocol, reconnects):
+    envoy = await start(protocol, {"Mode": "transparent"})
+    await envoy.update(Kind="service-defaults", Name="db", Protocol=protocol)
+    await envoy.update(**LOGS)  # It retires chains.
+    in_mesh, before = envoy.chains("public_listener") | envoy.chains("db"), envoy.chains()
+    clusters = envoy.target[CLUSTER]
+    envoy.revocations += 1
+    if reconnects:
+        envoy.reconnect()
+    await envoy.update()
+    assert len(in_mesh) >= 4 and in_mesh.isdisjoint(envoy.chains())
+    assert before & envoy.chains("outbound_listener"), "the way out of the mesh"
+    changed = [name for name, item in envoy.target[CLUSTER].items() if item != clusters[name]]
+    assert changed == [name for name in clusters if ".internal." in name] != []
+
+
 @pytest.mark.parametrize("is_shared", [False, True])
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 async def test_harmless_changes_close_nothing_even_across_reconnects(protocol, is_shared):

@@ -67,6 +67,7 @@ class World:
         self.modules: dict[str, ModuleState] = {}
         self.consul_nodes: set[str] = set()
         self.has_older_agents = False
+        self.revocations = 0
         self.asked: list[Dependency[Any]] = []
         self.answers: dict[Dependency[Any], Any] = {}
         self.composed_calls: set[SharedCalls] = set()
@@ -136,7 +137,7 @@ class World:
                 1e10,
             )
         if isinstance(dependency, Roots):
-            return TrustBundle(TRUST, ("root",))
+            return TrustBundle(TRUST, ("root",), revocations=self.revocations)
         if isinstance(dependency, AgentsOfNodes):
             nodes = set(dependency.nodes)
             return Agents(has_consul=bool(nodes & self.consul_nodes), has_older=bool(nodes) and self.has_older_agents)

@@ -4,12 +4,15 @@ import base64
 import json
 import shutil
 import sys
+import time
 from collections.abc import Iterator
 from http.client import HTTPException
 from typing import Any
 
 import pytest
 
+from mesh.identity.agent_ca import CertificateAndKey, extend_authority
+from mesh.identity.certificates import load_certificate
 from tests.support.kubernetes.app import APP, ask
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.process import LICTOR
@@ -125,3 +128,28 @@ def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlP
     kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=1", "-n", "lictor")
     rolled_out(kubernetes, "statefulset", "lictor-server", "lictor")
     expect_recovery(kubernetes, "web")
+
+
+def test_a_restart_extends_the_cas_of_an_earlier_release(kubernetes: ControlPlane) -> None:
+    def read_authority(name: str) -> CertificateAndKey:
+        data = kubernetes.get("secret", name, "-n", "lictor")["data"]
+        return CertificateAndKey(*(base64.b64decode(data[key]).decode() for key in ("ca.crt", "ca.key")))
+
+    secrets = {name: read_authority(name) for name in ("lictor", "lictor-controller")}
+    for name, authority in secrets.items():
+        patch = {"stringData": {"ca.crt": extend_authority(authority, time.time(), 30)}}
+        kubernetes.kubectl("patch", "secret", name, "-n", "lictor", "-p", json.dumps(patch))
+    for kind, name in (("statefulset", "lictor-server"), ("deployment", "lictor-controller")):
+        kubernetes.kubectl("rollout", "restart", kind, name, "-n", "lictor")
+        rolled_out(kubernetes, kind, name, "lictor")
+    for name, earlier in secrets.items():
+        later = read_authority(name)
+        assert later.key == earlier.key
+        assert load_certificate(later.certificate).not_valid_after_utc.timestamp() > time.time() + 90 * 365 * 86400
+    expect_ingress(kubernetes, "shop")
+    allow(kubernetes, "deny")  # The sidecars still have the earlier certificate.
+    expect_calls(kubernetes, False)
+    allow(kubernetes, "allow")
+    expect_calls(kubernetes, True)
+    injected = kubernetes.kubectl("run", "late", "--image=app", "--dry-run=server", "-o=json", "-n", "store")
+    assert "lictor" in json.dumps(json.loads(injected)["spec"])
