@@ -61,6 +61,8 @@ def test_a_revoked_root_admits_nobody_and_stops_no_call(tmp_path):
         assert "no registered proxy in dc1, dc2 trusts" in server.type("lictor connect ca rotate -revoke")
         server.refused(stolen_call)
         assert len(roots := list_roots(server)) == 1 and list_roots(far) == roots
+        for machine in (far, callee):  # This ends their connections.
+            assert '"revocations": ":1"' in machine.type("curl -sS 127.0.0.1:19000/config_dump")
         server.type("lictor snapshot restore before.snap && lictor connect status -wait -skip-disconnected")
         assert list_roots(server) == roots
         server.refused(stolen_call)
