@@ -252,14 +252,16 @@ class HostStatusRequest(Wire, frozen=True):
 class HostStatus(Wire, frozen=True):
     """What the cluster knows of a host. `original` is the address of another running agent with its name.
 
-    A host with a stale key gets `gossip_key` if it is a server, or has a usable invitation; `invitation_problem` says
-    why one is not. `problem` is why the host cannot work here at all.
+    Without gossip it `may_have_original` while that agent may be on its way to another server. A host with a stale key
+    gets `gossip_key` if it is a server, or has a usable invitation; `invitation_problem` says why one is not. `problem`
+    is why the host cannot work here at all.
     """
 
     is_admitted: bool = False
     original: str = ""
     servers: list[str] | None = None
     generation: Annotated[str, WIRE_OMIT] = ""
+    may_have_original: Annotated[bool, WIRE_OMIT] = False
     is_in_raft: Annotated[bool, WIRE_OMIT] = False
     has_stale_key: Annotated[bool, WIRE_OMIT] = False
     gossip_key: Annotated[str, WIRE_OMIT] = ""

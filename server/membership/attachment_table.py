@@ -44,6 +44,8 @@ class _Entry:
     order: tuple[int, int] = (0, 0)
     """The agent's attempt and the server's generation. Reports may arrive late, and the highest wins."""
     reporter: ReporterKey | None = None
+    has_detached: bool = False
+    """Whether a server has seen its last stream end."""
 
 
 class AttachmentTable:
@@ -96,6 +98,13 @@ class AttachmentTable:
             return False
         return self._now() - self._reporters[entry.reporter].last_report < REPORT_TIMEOUT
 
+    def may_be_attached(self, name: str) -> bool:
+        """Return whether an agent is held, or only its server or the earlier leader is known to be gone."""
+        key = NodeName(name)
+        if (entry := self._entries.get(key)) is None:
+            return not self.is_loaded
+        return key not in self._gone and not entry.has_detached
+
     def load(self, member: Member) -> None:
         """Add an agent from the catalog. A live one gets the whole timeout."""
         key = NodeName(member.name)
@@ -136,6 +145,7 @@ class AttachmentTable:
             if len(self._returns) > SURGE:
                 del self._returns[next(iter(self._returns))]
         entry.member, entry.process, entry.order, entry.reporter = member, claim.process, order, reporter
+        entry.has_detached = False
         self._entries[key] = self._reporters[reporter].agents[key] = entry
         self._live_ids[claim.id] = key
         if member != previous:
@@ -157,6 +167,7 @@ class AttachmentTable:
         entry = self._entries.get(key)
         if entry and entry.reporter and (entry.process, entry.order[0]) == (detachment.process, detachment.attempt):
             self._release(key, entry, self._now() - max(0.0, detachment.idle) + FAILURE_TIMEOUT)
+            entry.has_detached = True
 
     def extend(self, name: str) -> bool:
         """Promise not to fail an agent within `FAILURE_TIMEOUT`; False if it is too late for that."""

@@ -45,6 +45,7 @@ async def read_host_status(context: Context, args: HostStatusRequest) -> HostSta
         status,
         is_admitted=True,
         original=await _find_original(context, args),
+        may_have_original=args.no_gossip and context.attachments.may_be_attached(args.node),
         servers=context.join_addresses(args.segment, args.no_gossip),
         is_in_raft=any(server.id == args.node_id for server in context.raft.servers),
         has_stale_key=has_stale_key,

@@ -53,6 +53,24 @@ def test_the_timeout_begins_with_the_last_heartbeat(leader):
     assert leader.attach(attempt=2) and leader.changes[-1] == ("a", Status.ALIVE)
 
 
+def test_an_agent_may_be_attached_until_its_stream_is_seen_to_end(leader):
+    """A copy of it must not start while it moves to another server, or a new leader has not heard of it."""
+    table = leader.table
+    assert table.may_be_attached("a")
+    table.load(describe("a"))
+    table.is_loaded = True
+    assert table.may_be_attached("a") and not table.is_held("a") and not table.may_be_attached("b")
+    leader.attach()
+    table.detach(Detachment("a", "p", 1))
+    assert not table.may_be_attached("a")
+    leader.attach(attempt=2)
+    leader.reporting.remove(ONE)
+    leader.wait(5)
+    assert table.may_be_attached("a") and not table.is_held("a")
+    leader.wait(FAILURE_TIMEOUT)
+    assert not table.may_be_attached("a")
+
+
 def test_the_agents_of_a_lost_server_get_the_whole_timeout(leader):
     leader.attach()
     leader.reporting.remove(ONE)

@@ -44,7 +44,8 @@ class AttachedMachine(Machine):
         client.pool.dialer = SimulatedDialer(self)
         client.gossip.on_event(lambda event: isinstance(event, UserEvent) and self.events.append(event.ltime))
         self.interfaces = Interfaces(client, Config(self.name, gossip=GossipConfig(is_enabled=False)))
-        await client.join([datacenter.dice.choice((BALANCER, next(iter(datacenter.servers_by_address))))])
+        async with asyncio.timeout(60):
+            await client.join([datacenter.dice.choice((BALANCER, next(iter(datacenter.servers_by_address))))])
 
 
 class LocalKv(HttpKv):

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 from types import SimpleNamespace
 
+from rpc.security import Security
 from tests.system.simulation.virtual_time import PROCESS
 
 BALANCER = "10.9.1.1:8300"
@@ -60,7 +61,7 @@ class SimulatedDialer:
     """See `rpc.dial.Dialer`."""
 
     def __init__(self, machine):
-        self._machine, self._ends = machine, []
+        self._machine, self._ends, self.security = machine, [], Security()
         self._turns = itertools.cycle(machine.datacenter.servers)
 
     async def dial(self, address, first, seconds):

@@ -71,7 +71,7 @@ def find_standing(agent: LocalAgent, address: str, invitation: InvitationText | 
     replies = query_statuses(addresses, authority, args)
     own, deadline = _select_own(replies, generation), time.monotonic() + STALE_ATTACHMENT
     may_have_rebooted = args.no_gossip and not agent.supervisor.is_running()
-    while may_have_rebooted and own and own.original and time.monotonic() < deadline:
+    while may_have_rebooted and own and (own.original or own.may_have_original) and time.monotonic() < deadline:
         time.sleep(0.5)
         own = _select_own(query_statuses(addresses, authority, args), generation) or own
     invited_replies = query_statuses(invitation.addresses, authority, args) if invitation else []
