@@ -11,7 +11,7 @@ from agent.proxies.monitoring.links import Observation, ProxyLink
 from agent.proxies.monitoring.references import Reference
 from agent.proxies.monitoring.subjects import DataPlane, Subject
 from agent.proxies.states import Action, Delivery, ProxyCondition, Standing, choose_action, find_state
-from mesh.envoy.retention.excess import ListenerRules, is_opaque, list_excessive
+from mesh.envoy.retention.excess import ListenerRules, adopt_revocations, is_opaque, list_excessive
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.draft import Results
 from model.go.time import GoTime
@@ -134,6 +134,8 @@ class ProxyRecord:
         if wanted is not None:
             if self.plane.is_shared:  # Such a listener does not tell whose it is.
                 held = {name: layout for name, layout in held.items() if not is_opaque(layout) or name in wanted}
+            if not self.links and not self.is_refused(now):  # Or each stopped proxy would hold up a revocation.
+                held = adopt_revocations(held, wanted)
             excessive = list_excessive(held, wanted, self.subject.service.kind in GATEWAY_KINDS)
         if not excessive:
             self.excess_since = None

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions, find_allowed, withdraws_keys
 from mesh.snapshot.parts import Snapshot
 from mesh.snapshot.revocations import list_revocations
@@ -46,6 +48,23 @@ def list_excessive(held: ListenerRules, wanted: ListenerRules, is_gateway: bool)
         if layout.chains and all(_admits_more(layout, successor) for successor in successors):
             excessive.append(name)
     return excessive
+
+
+def adopt_revocations(held: ListenerRules, wanted: ListenerRules) -> ListenerRules:
+    """Return the `held` rules as if they had the revocations of the `wanted` ones."""
+    admissions = (admission for layout in wanted.values() for _, admission in layout.chains)
+    counts = {peer: count for admission in admissions for peer, count in admission.revocations if count}
+    if not counts:
+        return held
+
+    def adopt(admission: Admission) -> Admission:
+        revocations = tuple((peer, counts.get(peer, count)) for peer, count in admission.revocations)
+        return replace(admission, revocations=revocations)
+
+    return {
+        name: replace(layout, chains=tuple((chain, adopt(admission)) for chain, admission in layout.chains))
+        for name, layout in held.items()
+    }
 
 
 def _admits_more(held: ListenerLayout, wanted: ListenerLayout) -> bool:

@@ -125,13 +125,18 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key_here_and_at_a_peer(tm
                 connection = socket.create_connection((machine.host.address, 21000), 30)
             return network.undo.enter_context(context.wrap_socket(connection, server_hostname=name))
 
+        east.type("lictor services register -name=stopped -port=1 -sidecar")
+        east.run(
+            f"timeout 8 lictor connect {proxy} -sidecar-for stopped {'-admin-bind=127.0.0.1:19001' * (proxy == 'envoy')}"
+        )
         early, late = [list(map(connect, machines)) for _ in range(2)]
-        east.type("lictor connect ca rotate && lictor connect status -wait")
+        east.type("lictor connect ca rotate && lictor connect status -wait -skip-disconnected")
         time.sleep(7)  # Envoy's drain time.
         for connection in early:
             connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
             assert b" 200 " in connection.recv(100)
         east.type("lictor connect ca revoke")
+        assert "✗" not in east.run("lictor check")[1].replace("✗ sidecars", "")
         for connection in late:
             with contextlib.suppress(ConnectionError, ssl.SSLError):
                 assert connection.recv(100) == b""
