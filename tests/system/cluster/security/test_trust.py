@@ -126,9 +126,8 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key_here_and_at_a_peer(tm
             return network.undo.enter_context(context.wrap_socket(connection, server_hostname=name))
 
         east.type("lictor services register -name=stopped -port=1 -sidecar")
-        east.run(
-            f"timeout 8 lictor connect {proxy} -sidecar-for stopped {'-admin-bind=127.0.0.1:19001' * (proxy == 'envoy')}"
-        )
+        flags = "-admin-bind=127.0.0.1:19001" if proxy == "envoy" else ""
+        east.run(f"timeout 8 lictor connect {proxy} -sidecar-for stopped {flags}")
         early, late = [list(map(connect, machines)) for _ in range(2)]
         east.type("lictor connect ca rotate && lictor connect status -wait -skip-disconnected")
         time.sleep(7)  # Envoy's drain time.
@@ -136,10 +135,10 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key_here_and_at_a_peer(tm
             connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
             assert b" 200 " in connection.recv(100)
         east.type("lictor connect ca revoke")
-        assert "✗" not in east.run("lictor check")[1].replace("✗ sidecars", "")
         for connection in late:
             with contextlib.suppress(ConnectionError, ssl.SSLError):
                 assert connection.recv(100) == b""
+        east.type("lictor connect status -wait -skip-disconnected")  # The stopped proxy admits nobody.
 
 
 def test_a_client_that_was_cut_off_during_a_revocation_comes_back(tmp_path):
