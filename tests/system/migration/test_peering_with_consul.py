@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import signal
 from collections.abc import Iterator
@@ -106,6 +107,23 @@ def test_a_consul_cluster_is_a_peer_like_any_other(clusters: list[Cluster]) -> N
         one.until(lambda one=one: one.sees("web"))
     clusters[0].json("DELETE", "/v1/peering/other")
     clusters[1].until(lambda: clusters[1].json("GET", "/v1/peering/other")["State"] == "TERMINATED")
+
+
+@pytest.mark.parametrize("clusters", [(True, False)], indirect=True, ids=["accepts"])
+def test_consul_drops_a_revoked_root(clusters: list[Cluster]) -> None:
+    consul, lictor = clusters
+    (old,) = lictor.json("GET", "/v1/connect/ca/roots")["Roots"]
+    assert lictor.cli("connect", "ca", "rotate", "-revoke", "-wait=0").stdout.startswith("The new root")
+    (root,) = lictor.json("GET", "/v1/connect/ca/roots")["Roots"]
+
+    def read_state() -> bytes:
+        archive = consul.folder / "state.snap"
+        assert consul.cli("snapshot", "save", str(archive)).returncode == 0
+        return gzip.decompress(archive.read_bytes())
+
+    consul.until(lambda: root["RootCert"].encode() in (state := read_state()) and old["RootCert"].encode() not in state)
+    lictor.export()
+    consul.until(lambda: consul.sees("web") == [])
 
 
 @pytest.mark.parametrize("clusters", [(True, False)], indirect=True, ids=["accepts"])
