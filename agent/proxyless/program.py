@@ -169,15 +169,15 @@ class GrpcProgram:
                     await use(handle.snapshot)
                 await changed.wait()
 
-    def watch(self, key: ListenerKey, stream: ProgramStream) -> WatchedListener | None:
-        """Keep a listener's resources fresh for a stream; None beyond the limits."""
+    def watch(self, key: ListenerKey, stream: ProgramStream, is_resumed: bool) -> WatchedListener | None:
+        """Keep a listener's resources fresh for a stream, which may have earlier ones; None beyond the limits."""
         if (listener := self.listeners.get(key)) is None:
             listener = WatchedListener(key.name)
             count = sum(item.is_server == listener.is_server for item in self.listeners.values())
             if count >= (MAX_SERVERS if listener.is_server else MAX_TARGETS):
                 return None
             self.listeners[key] = listener
-            listener.task = self._tasks.run("following a listener", self._follow_listener(key, listener))
+            listener.task = self._tasks.run("following a listener", self._follow_listener(key, listener, is_resumed))
         listener.streams.add(stream)
         return listener
 
@@ -193,7 +193,7 @@ class GrpcProgram:
                 if other.is_over_limit:
                     other.wake()
 
-    async def _follow_listener(self, key: ListenerKey, listener: WatchedListener) -> None:
+    async def _follow_listener(self, key: ListenerKey, listener: WatchedListener, is_resumed: bool) -> None:
         await checkpoint()
         try:
             plan = plan_listener(key, self._domains)
@@ -201,7 +201,7 @@ class GrpcProgram:
             self._publish(listener, close_target(key.name, f"{CALLS_FAIL}{error}"))
             return
         listener.port = plan.port
-        revocations: int | None = None
+        revocations = 0 if is_resumed else None  # A server that was running may have missed any.
 
         async def translate(snapshot: Snapshot | None) -> None:
             nonlocal revocations

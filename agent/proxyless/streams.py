@@ -123,7 +123,7 @@ class DiscoveryStream(_ProgramHandler):
             self._program.unwatch(key, self)
         for key in itertools.filterfalse(self._watched.__contains__, keys):
             await checkpoint()
-            if (listener := self._program.watch(key, self)) is not None:
+            if (listener := self._program.watch(key, self, self._world.may_have_listener(key.name))) is not None:
                 self._watched[key] = listener
         for response in list(self._world.responses({key.name: x.resources for key, x in self._watched.items()})):
             self._call.send(response)

@@ -47,6 +47,10 @@ class WorldStream:
         """The names of the listeners that the client wants."""
         return self._interests[LISTENER].names
 
+    def may_have_listener(self, name: str) -> bool:
+        """Return whether the client may have a listener from an earlier stream."""
+        return name in (self._interests[LISTENER].cached or ())
+
     @property
     def is_acknowledged(self) -> bool:
         """Whether the client has answered the last response."""

@@ -18,8 +18,11 @@ def list_revocations(trust: Sequence[TrustBundle]) -> Revocations:
 
 
 def find_revoked(earlier: Revocations, later: Revocations) -> set[str]:
-    """Return the peers in both lists that have revoked a root in between."""
-    counts = dict(earlier)
+    """Return the peers in both lists that have revoked a root in between.
+
+    A chain from release 0.8 has an empty list, and may have relied on any.
+    """
+    counts = dict(earlier) or {peer: 0 for peer, _ in later}
     return {peer for peer, count in later if count and counts.get(peer, count) != count}
 
 

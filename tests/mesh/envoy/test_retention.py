@@ -118,6 +118,13 @@ def lua(script):
 LOGS = {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}}
 
 
+def test_a_revocation_also_ends_a_chain_that_an_earlier_release_has_described():
+    earlier = Admission(("public",))
+    assert admits_all(earlier, replace(earlier, revocations=(("", 0), ("east", 0))))
+    assert not admits_all(earlier, replace(earlier, revocations=(("", 0), ("east", 1))))
+    assert admits_all(replace(earlier, revocations=(("", 1),)), replace(earlier, revocations=(("", 1), ("new", 1))))
+
+
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @pytest.mark.parametrize("reconnects", [False, True])
 async def test_a_revoked_root_ends_the_connections_of_the_mesh_and_no_others(protocol, reconnects):

@@ -6,6 +6,7 @@ import socket
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from queue import SimpleQueue
 
@@ -238,15 +239,18 @@ def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, progr
         programs["go"].expect(DENIED, library)
 
 
-def test_a_revocation_ends_the_connections_of_a_stolen_key(mesh, programs, tmp_path):
+@pytest.mark.parametrize("is_agent_down", [False, True])
+def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, programs, tmp_path, is_agent_down):
     leaf = mesh.agent.json("GET", "/v1/agent/connect/ca/leaf/go")
     (tmp_path / "stolen.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context = create_thief_context(tmp_path / "stolen.pem")
     context.set_alpn_protocols(["h2"])
 
+    ports = {library: mesh.agent.json("GET", f"/v1/agent/service/{library}")["Port"] for library in LIBRARIES}
+
     def connect(library):
-        port = mesh.agent.json("GET", f"/v1/agent/service/{library}")["Port"]
-        connection = mesh.enter_context(context.wrap_socket(socket.create_connection(("127.0.0.1", port), 60)))
+        connection = socket.create_connection(("127.0.0.1", ports[library]), 180)
+        connection = mesh.enter_context(context.wrap_socket(connection))
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + SettingsFrame().serialize())
         received = mesh.enter_context(connection.makefile("rb"))
         while header := received.read(9):
@@ -258,11 +262,23 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key(mesh, programs, tmp_p
 
     connections = {library: connect(library) for library in LIBRARIES}
     assert all(SettingsFrame in events for events in connections.values())
-    mesh.agent.cli("connect", "ca", "rotate", "-revoke")
-    for library, events in connections.items():
-        assert GoAwayFrame in events, library
+
+    def reconnect_at_once(library):
+        assert GoAwayFrame in connections[library], library
         with suppress(OSError):
             assert SettingsFrame not in connect(library), library
+
+    with ThreadPoolExecutor(len(LIBRARIES)) as threads:
+        results = threads.map(reconnect_at_once, LIBRARIES)
+        if is_agent_down:
+            mesh.agent.stop(signal.SIGKILL)
+        server = cluster.servers[0]
+        server.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
+        until(lambda: len(server.json("GET", "/v1/connect/ca/roots")["Roots"]) == 1)
+        if is_agent_down:
+            mesh.agent.start()
+        list(results)
+    for library in LIBRARIES:
         programs["go"].expect(library, library)
 
 
