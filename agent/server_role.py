@@ -146,6 +146,7 @@ def _create_server(config: Config, data: DataDir, security: Security, tokens: Ag
             wan_by_gateways=config.gossip.by_gateways,
             ca_provider=config.ca_provider,
             ca_config=config.ca_config,
+            initial_trust=config.initial_trust,
             autopilot=config.autopilot,
             extra_tags=_extra_tags(config, security),
             security=security,

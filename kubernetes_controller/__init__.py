@@ -9,9 +9,12 @@
     nodes/              one Envoy for all Pods of a node
     on_demand/          Deployments that sleep
     peering/            PeeringAcceptors and PeeringDialers
+    servers/            the start and the end of a server in a Pod
     manifests/          the installation as YAML or as a Helm chart
     namespaces          which of lictor's namespaces a Kubernetes namespace has; namespace_keeper creates them
     ownership           owners for what is created here, so that uninstalling removes it
+    kept_objects        what uninstalling leaves, and purge deletes; secrets has the keys
+    recovery            heals servers that were restored, or have lost their data
     context, settings   what all parts share
     controller          puts it all together
 

@@ -1,5 +1,6 @@
 """What all parts of the controller share."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -24,7 +25,8 @@ from kubernetes_controller.other_meshes.switches import running_meshes
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.settings import ControllerSettings
 
-_INJECTORS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+INJECTORS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+_UNKNOWN_PATH_PAUSE = 5.0
 
 
 class Informers:
@@ -37,7 +39,7 @@ class Informers:
         self.slices = Informer(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice)
         self.pods = Informer(api, "/api/v1/pods", Pod)
         self.limit_ranges = Informer(api, "/api/v1/limitranges", LimitRange)
-        self.injectors = Informer(api, _INJECTORS, WebhookConfiguration)
+        self.injectors = Informer(api, INJECTORS, WebhookConfiguration)
         """Runs only if another mesh is replaced."""
 
 
@@ -80,6 +82,8 @@ class ControllerContext(NamedTuple):
             known, applied = applied, 0  # The attempt after a failure must not wait for a change.
             result, index = await self.cluster.blocking_get(path, known, wait, **params)
             await apply(result)
+            if result is None:  # Servers that lack the path respond at once.
+                await asyncio.sleep(_UNKNOWN_PATH_PAUSE)
             applied = index
 
         self.reconciler.add_singleton(f"following {path}", work, after=after, resync=0)

@@ -32,10 +32,11 @@ from kubernetes_controller.on_demand.scaler import Scaler
 from kubernetes_controller.other_meshes.defaults import write_defaults
 from kubernetes_controller.ownership import ClusterRoleOwner, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
-from kubernetes_controller.pods.access_control import allow_logins, extend_anonymous_dns, is_acl_enabled
+from kubernetes_controller.pods.access_control import allow_logins, extend_anonymous_dns, is_acl_enabled, open_metrics
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import NATIVE_SIDECARS
 from kubernetes_controller.pods.transparency import can_default_to_transparent
+from kubernetes_controller.recovery import HoldKeeper, keep_trust
 from kubernetes_controller.secrets import CA, CA_KEY, ensure_secret
 from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.proxy_events import ProxyEvents
@@ -43,12 +44,7 @@ from kubernetes_controller.services.startup_monitor import StartupMonitor
 from kubernetes_controller.services.sync import ServiceSync
 from kubernetes_controller.settings import ControllerSettings
 from kubernetes_controller.switch_monitor import SwitchMonitor
-from kubernetes_controller.webhook import (
-    WebhookServer,
-    generate_authority,
-    publish_authority,
-    webhook_context,
-)
+from kubernetes_controller.webhook import WebhookAuthority, WebhookServer, generate_authority
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -57,8 +53,6 @@ NAME = "lictor-controller"
 TRANSPARENT_BY_DEFAULT = "transparent-by-default"
 MIRRORING_BY_DEFAULT = "mirroring-by-default"
 """Keys of that Secret."""
-RESTORE_INTERVAL = 60.0
-"""Seconds after which the webhooks' CA is restored: it may have been deleted."""
 PREPARE_INTERVAL = 10.0
 """Seconds after which the servers are prepared again: they may have been restored from a snapshot, or be empty."""
 SERVER_TIMEOUT = 30.0
@@ -96,7 +90,7 @@ async def run_controller(api: KubernetesApi, cluster: AsyncApiClient, settings: 
 async def _read_secret(api: KubernetesApi, cluster: AsyncApiClient, informers: Informers) -> dict[str, str]:
     is_mirrored = any(map(mirrored_from, (await list_namespaces(cluster)).values()))
 
-    def begin_installation() -> dict[str, str]:
+    async def begin_installation() -> dict[str, str]:
         """The Secret is empty only before the first start, so an upgrade never gets values that are added here."""
         may_mirror = can_default_to_mirroring(informers.pods, informers.namespaces, is_mirrored)
         return {
@@ -105,7 +99,7 @@ async def _read_secret(api: KubernetesApi, cluster: AsyncApiClient, informers: I
             MIRRORING_BY_DEFAULT: str(may_mirror).lower(),
         }
 
-    return await ensure_secret(api, api.access.namespace, NAME, begin_installation, CA_KEY)
+    return await ensure_secret(api, api.access.namespace, NAME, begin_installation, (CA, CA_KEY))
 
 
 async def _complete_settings(
@@ -129,23 +123,28 @@ async def _serve(context: ControllerContext, secret: Mapping[str, str]) -> None:
     owners = owned_by(context.informers.accounts.get((context.home, NAME)))
     elector = LeaderElector(context.api, context.home, NAME, identity, owners)
     planner, webhook = Planner(context, NAME, elector.find_leader), WebhookServer(context)
-    publish = partial(publish_authority, context.api, NAME, secret[CA])
-    context.reconciler.add_singleton("registering the webhooks", publish, resync=RESTORE_INTERVAL)
+    authority = WebhookAuthority(context, NAME, secret)
     try:
         host, port = context.settings.listen
-        await webhook.start(host, port, webhook_context(secret, context.home, NAME))
+        await webhook.start(host, port, authority.tls)
         is_transparent = context.injection.prefers_transparent or context.injection.defaults.transparent
         log.info("serving the webhook: port=%d transparent=%s", port, str(is_transparent).lower())
         async with Tasks(log) as tasks:
             tasks.run("reconciling", context.reconciler.run())
-            await elector.run(lambda: _lead(context._replace(reconciler=KubernetesReconciler()), planner))
+            await elector.run(lambda: _lead(context, planner))
     finally:
         await planner.close()
         await webhook.stop()
 
 
 async def _lead(context: ControllerContext, planner: Planner) -> None:
-    """Do the work that only one controller may do. Each term has new parts, which add their work to its reconciler."""
+    """Do the work that only one controller may do, in a new term whenever the servers' state has been replaced."""
+    while True:
+        await _run_term(context._replace(reconciler=KubernetesReconciler()), planner)
+
+
+async def _run_term(context: ControllerContext, planner: Planner) -> None:
+    """Each term has new parts, which add their work to its reconciler."""
     settings, reconciler = context.settings, context.reconciler
     keeper = NamespaceKeeper(context)
     identities = ServiceOwners(context.cluster, settings.auth_method, context.informers.namespaces, context.home)
@@ -153,7 +152,7 @@ async def _lead(context: ControllerContext, planner: Planner) -> None:
     protocols = ProtocolSync(context, keeper, identities, services)
     documents = Documents(context.api, reads_revisions=settings.gateways)
     reconciler.keep("watching documents", documents.run)
-    ConfigEntrySync(context, documents, keeper, identities, services, protocols)
+    entries = ConfigEntrySync(context, documents, keeper, identities, services, protocols)
     PeeringSync(context, documents)
     Scaler(context, planner, services.pods)
     StartupMonitor(context, services.pods.registration_obstacle)
@@ -161,11 +160,18 @@ async def _lead(context: ControllerContext, planner: Planner) -> None:
     SwitchMonitor(context)
     if settings.show_in:
         ServiceImporter(context, ClusterRoleOwner(context.api, NAME))
+    if settings.own_servers:
+        keep_trust(context)
+    repairs = {"registrations": services.is_compared, "protocols": protocols.is_idle, "documents": entries.is_submitted}
+    hold = HoldKeeper(context, repairs)
+    await retry("reading the hold on logins", hold.begin)
     prepare = partial(_prepare_servers, context, keeper)
     reconciler.add_singleton("preparing the servers", prepare, resync=PREPARE_INTERVAL).trigger_on(keeper.changed)
     await retry("preparing the servers", prepare)
     await retry("reading the owners of services", identities.refresh)
-    await reconciler.run()
+    async with Tasks(log) as tasks:
+        tasks.run("leading", reconciler.run())
+        await hold.term_ended.wait()
 
 
 async def _prepare_servers(context: ControllerContext, keeper: NamespaceKeeper) -> None:
@@ -173,7 +179,10 @@ async def _prepare_servers(context: ControllerContext, keeper: NamespaceKeeper) 
     settings, method = context.settings, context.settings.auth_method
     await keeper.refresh()
     if method and settings.reviewer is not None:
-        await allow_logins(context.cluster, method, context.cluster_id, settings.reviewer, settings.has_accounts)
+        reviewer = settings.reviewer.reload()
+        await allow_logins(context.cluster, method, context.cluster_id, reviewer, settings.has_accounts)
+    if method and settings.own_servers:
+        await open_metrics(context.cluster, settings.open_metrics)
     await write_defaults(context.cluster, settings.injection.replacement)
     if method and keeper.is_in_use():
         await extend_anonymous_dns(context.cluster)

@@ -1,14 +1,13 @@
-"""Secrets that the manifests create empty, and the first process fills.
-
-They are part of what is applied, so they are deleted with it, and no secret is ever in the manifests.
-"""
+"""The Secrets of the installation, which the first process that needs one creates and fills."""
 
 import base64
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any
 
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.kept_objects import object_path, read_or_create
 from mesh.identity.agent_ca import CertificateAndKey, extend_authority
 from mesh.identity.certificates import CertificateError, load_certificates
 
@@ -16,6 +15,8 @@ log = logging.getLogger("lictor.kubernetes")
 
 MAX_ATTEMPTS = 20
 CA, CA_KEY = "ca.crt", "ca.key"
+TRUST_SECRET, TRUST = "lictor-mesh-ca", "export"
+"""The Secret with the mesh's trust domain, roots and keys, and its only key."""
 VALIDITY_DAYS = 36_500
 RENEWAL_DAYS = 3650
 """A CA with less than these left is renewed at a process's start, so that none ends while a process runs."""
@@ -35,26 +36,41 @@ def renew_authority(data: dict[str, str], now: float) -> dict[str, str]:
         return data
 
 
-async def ensure_secret(
-    api: KubernetesApi, namespace: str, name: str, generate: Callable[[], dict[str, str]], required_key: str
-) -> dict[str, str]:
-    """Return the data of a Secret, generating it if `required_key` is missing, and renewing its CA if that is due.
+def decode_secret(secret: Mapping[str, Any]) -> dict[str, str]:
+    """Return the data of a Secret as text."""
+    return {key: base64.b64decode(value).decode() for key, value in (secret.get("data") or {}).items()}
 
-    Concurrent callers get the same data. Raises KubernetesError, including when the Secret does not exist.
+
+def encode_secret(data: Mapping[str, str]) -> dict[str, str]:
+    """Return the `data` of a Secret."""
+    return {key: base64.b64encode(value.encode()).decode() for key, value in data.items()}
+
+
+async def ensure_secret(
+    api: KubernetesApi,
+    namespace: str,
+    name: str,
+    provide: Callable[[], Awaitable[Mapping[str, str]]],
+    required_keys: Collection[str],
+) -> dict[str, str]:
+    """Return the data of a Secret. If a required key is missing, `provide` adds to it; else its CA is renewed if due.
+
+    Concurrent callers get the same data. Raises KubernetesError.
     """
-    path = f"/api/v1/namespaces/{namespace}/secrets/{name}"
+    path = object_path("Secret", namespace, name)
     for attempt in range(MAX_ATTEMPTS):
-        secret = await api.get(path)
-        data = {key: base64.b64decode(value).decode() for key, value in (secret.get("data") or {}).items()}
-        filled_data = renew_authority(data, time.time()) if required_key in data else {**generate(), **data}
+        secret = await read_or_create(api, "Secret", namespace, name)
+        data = decode_secret(secret)
+        is_filled = data.keys() >= set(required_keys)
+        filled_data = renew_authority(data, time.time()) if is_filled else {**await provide(), **data}
         if filled_data == data:
             return data
-        secret["data"] = {key: base64.b64encode(value.encode()).decode() for key, value in filled_data.items()}
+        secret["data"] = encode_secret(filled_data)
         try:
             await api.replace(path, secret)
             return filled_data
         except KubernetesError as error:
-            if error.status != 409 and required_key in data:
+            if error.status != 409 and is_filled:
                 log.warning("cannot store the renewed CA: secret=%s error=%s", name, error)
                 return filled_data
             if error.status != 409 or attempt == MAX_ATTEMPTS - 1:

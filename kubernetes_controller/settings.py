@@ -1,5 +1,7 @@
 """The settings of a controller."""
 
+from typing import Any
+
 import msgspec
 
 from kubernetes_controller.namespaces import Mirroring
@@ -17,6 +19,16 @@ class Options(msgspec.Struct, frozen=True):
     """The prefix for the names of Services that are not in the mesh."""
 
 
+class GatewayPods(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The Pods of each Gateway and IngressClass, in the terms of a Pod's spec; what is empty has its default."""
+
+    replicas: int = 1
+    resources: dict[str, Any] = {}
+    node_selector: dict[str, str] = {}
+    tolerations: list[dict[str, Any]] = []
+    priority_class_name: str = ""
+
+
 class ControllerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What the flags say. The controller completes `injection` and `mirroring` at its start, from what it finds."""
 
@@ -32,6 +44,11 @@ class ControllerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The namespace into which the cluster's other services are imported; "" disables this."""
     gateways: bool = False
     """Whether Gateways of the Gateway API are run."""
+    gateway_pods: GatewayPods = GatewayPods()
+    own_servers: bool = False
+    """Whether the servers belong to this installation, which then keeps their mesh's CA."""
+    open_metrics: bool = False
+    """Whether the metrics of those servers need no token."""
     peering: bool = False
     """Whether PeeringAcceptors and PeeringDialers take effect."""
     account_identities: bool = True

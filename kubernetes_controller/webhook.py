@@ -20,13 +20,14 @@ from aiohttp import web
 
 from http_client.api.protocol import join_path
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource
-from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource, WebhookConfiguration
+from kubernetes_controller.context import INJECTORS, ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.other_meshes.takeover import find_second_proxy
 from kubernetes_controller.peering.plan import PeeringError, parse_request
 from kubernetes_controller.pods.injection import Injection, admit, json_patch
-from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS, WEBHOOK_CA_NAME
+from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS, WEBHOOK_CA_NAME, ensure_secret
 from mesh.documents.names import Names
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
@@ -39,6 +40,8 @@ MAX_REVIEW_BYTES = 4 << 20
 """Maximum bytes per request; an object is at most 1.5 MB, and may be included twice."""
 NAMESPACE_TIMEOUT = 2.0
 """Seconds after which the webhook uses its own copy of a namespace."""
+RESTORE_DELAY, RESTORE_INTERVAL = 0.5, 60.0
+"""Seconds after a change of the injection's configuration, and after the last time, at which the CA is restored."""
 
 
 class AdmissionRequest(msgspec.Struct):
@@ -176,21 +179,45 @@ def generate_authority() -> dict[str, str]:
     return {CA: pair.certificate, CA_KEY: pair.key}
 
 
-def webhook_context(stored: Mapping[str, str], namespace: str, service: str) -> ssl.SSLContext:
-    """Return the TLS context of the webhooks at a Service, with a new certificate of the `stored` CA."""
+def load_certificate(context: ssl.SSLContext, stored: Mapping[str, str], namespace: str, service: str) -> None:
+    """Give the TLS context of the webhooks at a Service a new certificate of the `stored` CA."""
     names = (f"{service}.{namespace}.svc", f"{service}.{namespace}")
     pair = issue_certificate(
         CertificateAndKey(stored[CA], stored[CA_KEY]),
         CertificateSpec("server", dns_names=names, days=VALIDITY_DAYS - 1),
         time.time(),
     )
-    context = server_context()
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "pair.pem")
         file.touch(0o600)
         file.write_text(pair.certificate + pair.key)
         use_certificate(context, str(file))
-    return context
+
+
+class WebhookAuthority:
+    """The webhooks' CA. It is restored where a replacement or a deletion has removed it; the Secret's is the one."""
+
+    def __init__(self, context: ControllerContext, name: str, secret: Mapping[str, str]) -> None:
+        """`name` is that of the Secret, the Service and the webhook configurations."""
+        self._api, self._home, self._name, self._secret = context.api, context.home, name, secret
+        self.tls = server_context()
+        load_certificate(self.tls, secret, self._home, name)
+        configuration = Informer(self._api, INJECTORS, WebhookConfiguration, fieldSelector=f"metadata.name={name}")
+        context.reconciler.keep("watching the webhook configuration", configuration.run)
+        job = context.reconciler.add_singleton(
+            "registering the webhooks", self._restore, debounce=RESTORE_DELAY, resync=RESTORE_INTERVAL
+        )
+        job.trigger_on(configuration)
+
+    async def _restore(self) -> None:
+        async def provide() -> Mapping[str, str]:
+            return self._secret
+
+        secret = await ensure_secret(self._api, self._home, self._name, provide, (CA, CA_KEY))
+        if secret[CA_KEY] != self._secret[CA_KEY]:  # Another replica has started while the Secret was missing.
+            load_certificate(self.tls, secret, self._home, self._name)
+        self._secret = secret
+        await publish_authority(self._api, self._name, secret[CA])
 
 
 async def publish_authority(api: KubernetesApi, configuration: str, authority: str) -> None:

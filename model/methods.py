@@ -180,6 +180,7 @@ from model.structs.kv import (
     KeyRequest,
     KVSRequest,
 )
+from model.structs.login_holds import IndexedLoginHold, LoginHoldQuery, LoginHoldRequest
 from model.structs.namespace import (
     IndexedNamespaces,
     Namespace,
@@ -256,6 +257,7 @@ from model.structs.traffic import (
 from model.structs.trust import (
     IndexedExpiries,
     IndexedPeeringDeletions,
+    IndexedTrustExport,
     RevocationStatus,
     RootProgress,
     RootProgressRequest,
@@ -285,7 +287,7 @@ class ServedBy(Enum):
 VITAL_METHODS = frozenset(
     (
         *("Membership.Report", "Session.Renew", "Operator.Load"),
-        *("Status.AppliedIndex", "Status.Ping", "Status.RaftStats"),
+        *("Status.AppliedIndex", "Status.Ping", "Status.RaftStats", "Status.Readiness"),
     )
 )
 """Signs of life, and what shows an overload. They are cheap, and wait only for their own kind."""
@@ -327,6 +329,8 @@ METHODS: dict[str, Method] = {
         Method("ACL.BindingRuleSet", ACLBindingRuleSetRequest, ACLBindingRule),
         Method("ACL.BootstrapTokens", ACLInitialTokenBootstrapRequest, ACLToken, _PRIMARY),
         Method("ACL.Login", ACLLoginRequest, ACLToken),
+        Method("ACL.LoginHoldRead", LoginHoldQuery, IndexedLoginHold),
+        Method("ACL.LoginHoldSet", LoginHoldRequest, bool),
         Method("ACL.Logout", ACLLogoutRequest, bool, _TOKEN_OWNER),
         Method("ACL.OIDCAuthMethods", ACLAuthMethodListRequest, ACLAuthMethodListResponse),
         Method("ACL.OIDCAuthURL", ACLOIDCAuthURLRequest, ACLOIDCAuthURLResponse),
@@ -390,6 +394,7 @@ METHODS: dict[str, Method] = {
         Method("ConnectCA.ConfigurationGet", DCSpecificRequest, CAConfiguration),
         Method("ConnectCA.ConfigurationSet", CARequest, Any),
         Method("ConnectCA.CreateJWTKey", JWTKeyRequest, Any),
+        Method("ConnectCA.ExportTrust", DCSpecificRequest, IndexedTrustExport),
         Method("ConnectCA.FederatedBundles", DCSpecificRequest, IndexedSpiffeBundles),
         Method("ConnectCA.JWTKeys", DCSpecificRequest, IndexedJWTKeys),
         Method("ConnectCA.RevocationStatus", DCSpecificRequest, RevocationStatus, _PRIMARY),
@@ -499,6 +504,7 @@ METHODS: dict[str, Method] = {
         Method("Status.Peers", DCSpecificRequest, list[str]),
         Method("Status.Ping", Empty, Empty),
         Method("Status.RaftStats", Empty, RaftStats),
+        Method("Status.Readiness", Empty, str),
         Method("Status.Segments", Empty, SegmentAddresses),
         Method("ProxyStatus.List", ProxyStatusQuery, ProxyStatusList),
         Method("ProxyStatus.Report", ProxyStatusReport, ProxyStatusAnswer),

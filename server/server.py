@@ -167,6 +167,7 @@ class Server(GossipPools):
             config.ca_provider,
             config.ca_config,
             config.alt_domain,
+            config.initial_trust,
         )
         self.ca.is_copy = lambda: self.generations.is_copy
         self.auto_encrypt: AutoEncryptOffer | None = None

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from gossip.options import PoolOptions, SegmentOptions
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
+from model.structs.trust import TrustExport
 from rpc.grpc.keepalive import Keepalive
 from rpc.security import Security
 from server.acl.settings import AclSettings
@@ -66,6 +67,7 @@ class ServerConfig:
     """True to reach servers of other datacenters through mesh gateways."""
     ca_provider: str = "consul"
     ca_config: dict[str, Any] = field(default_factory=dict)
+    initial_trust: TrustExport | None = None
     autopilot: AutopilotConfig = DEFAULT_AUTOPILOT
     extra_tags: dict[str, str] = field(default_factory=dict)
     security: Security = field(default_factory=Security)

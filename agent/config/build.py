@@ -23,7 +23,7 @@ from agent.config.settings_reader import SettingsReader
 from agent.config.stanzas import sections
 from agent.config.stanzas.acl import read_acl_config
 from agent.config.stanzas.auto_config import merge_certificate_settings, read_auto_config
-from agent.config.stanzas.ca import read_ca_config, read_ca_provider
+from agent.config.stanzas.ca import read_ca_config, read_ca_provider, read_initial_trust
 from agent.config.stanzas.gossip import read_gossip_config
 from agent.config.stanzas.limits import read_limits as connection_limits
 from agent.config.stanzas.limits import read_unix_sockets
@@ -157,6 +157,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         peering_enabled=read.section("peering").flag("enabled", True),
         ca_provider=read_ca_provider(connect),
         ca_config=read_ca_config(connect),
+        initial_trust=read_initial_trust(connect),
         config_entries=read.stanzas("config_entries"),
         feature_gates=_read_feature_gates(read.section("feature_gates").section("bootstrap"), server),
         services=read.stanzas("services"),

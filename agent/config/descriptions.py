@@ -256,6 +256,11 @@ KEYS: dict[str, tuple[object, str]] = {
     ),
     "connect.enable_serverless_plugin": (None, "See [extensions](mesh-extensions.md#extensions)."),
     "connect.enabled": (True, "Enables the service mesh."),
+    "connect.initial_trust_file": (
+        None,
+        "File with the text that `/v1/connect/ca/export` has returned. A new primary datacenter continues that mesh, "
+        "with its trust domain, roots and keys, in place of `ca_provider` and `ca_config`.",
+    ),
     "data_dir": (None, "Directory for everything that must survive a restart. Required without `-dev`."),
     "datacenter": ("dc1", "Datacenter of this agent."),
     "default_intention_policy": (

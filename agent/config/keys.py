@@ -110,7 +110,7 @@ NESTED = {
     "unix_sockets": frozenset(("group", "mode", "user")),
     "connect": frozenset(
         (
-            *("enabled", "ca_provider", "ca_config", "mesh_gateway_wan_federation_enabled"),
+            *("enabled", "ca_provider", "ca_config", "initial_trust_file", "mesh_gateway_wan_federation_enabled"),
             *("enable_mesh_gateway_wan_federation", "test_ca_leaf_root_change_spread", "enable_serverless_plugin"),
         )
     ),

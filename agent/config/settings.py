@@ -8,6 +8,7 @@ import msgspec
 from agent.config.gossip_settings import GossipConfig
 from model.structs.catalog import Locality
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
+from model.structs.trust import TrustExport
 from rpc.grpc.keepalive import Keepalive
 
 NO_DATA_DIR = "data_dir cannot be empty"
@@ -384,6 +385,7 @@ class Config(msgspec.Struct, frozen=True):
     peering_enabled: bool = True
     ca_provider: str = "consul"
     ca_config: dict[str, Any] = {}
+    initial_trust: TrustExport | None = None
     config_entries: list[dict[str, Any]] = []
     services: list[dict[str, Any]] = []
     checks: list[dict[str, Any]] = []

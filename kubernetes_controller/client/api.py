@@ -119,6 +119,15 @@ class KubernetesApi:
         """Return an object. Raises KubernetesError."""
         return _decode_object(await self.call("GET", path))
 
+    async def find(self, path: str) -> dict[str, Any] | None:
+        """Return an object, or None if it does not exist. Raises KubernetesError."""
+        try:
+            return await self.get(path)
+        except KubernetesError as error:
+            if error.status != 404:
+                raise
+            return None
+
     async def list_all(self, path: str, **options: str) -> list[dict[str, Any]]:
         """Return all objects of a collection. Raises KubernetesError."""
         pages = self._list_pages(path, _decoders(dict).page, options)

@@ -95,6 +95,10 @@ class ProtocolSync:
         if _opaque_ports(before) != _opaque_ports(after) and (pod := after or before):
             self._requeue(pod.metadata.namespace)
 
+    def is_idle(self) -> bool:
+        """Return whether all protocols that are known have been written."""
+        return self._queue.idle.is_set()
+
     async def sync(self, namespace: str) -> None:
         """Write the differences for one Kubernetes namespace. Raises ApiError, also if a change is refused."""
         target = self._map.mirror(namespace)

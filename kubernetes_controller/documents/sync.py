@@ -107,6 +107,7 @@ class ConfigEntrySync:
         """A digest of the documents and entries at the last submission, and the problems that it reported."""
         self._acknowledged: tuple[dict[EntryKey, Any], set[Reference]] | None = None
         """The entries before the last submission and the documents that had problems, if the servers have replied."""
+        self._is_submitted = False
         self._entries: dict[bytes, Any] = {}
         """The entries as last read, by the digest of their JSON."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
@@ -127,6 +128,10 @@ class ConfigEntrySync:
         )
         self._add_triggers(self._job, context.informers)
         self._gateways = GatewaySync(context, services.backends, self._job) if context.settings.gateways else None
+
+    def is_submitted(self) -> bool:
+        """Return whether the servers' entries have once been all that the documents generate."""
+        return self._is_submitted
 
     async def _wait_for_gateways(self) -> None:
         if self._gateways is not None:
@@ -316,7 +321,9 @@ class ConfigEntrySync:
         self._acknowledged = entries, {problem.document for problem in problems}
         if reply["Changes"]:
             self._job.trigger()  # Service protocols determine where other routes may lead.
-        elif all(problem.code != NO_NAMESPACE for problem in problems):
+            return problems
+        self._is_submitted = True
+        if all(problem.code != NO_NAMESPACE for problem in problems):
             self._submitted = digest, problems
         return problems
 

@@ -25,12 +25,17 @@ from kubernetes_controller.pods.injection import (
     proxy_container,
     volumes,
 )
+from kubernetes_controller.pods.placement import LINUX, anti_affinity, spread_over_zones
+from kubernetes_controller.pods.resources import GATEWAY_RESOURCES
 from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, port_label
+from kubernetes_controller.settings import GatewayPods
 
 ACCOUNT = "lictor-gateway"
 """The service account of all gateways, and the owner of their Deployments and Services."""
 APPLIED = "lictor.io/applied"
 """An annotation of our Services: the digest of the applied objects."""
+REPLICAS = "lictor.io/replicas"
+"""An annotation of our Services: the configured number of Pods. A Deployment with another one is scaled by others."""
 ALIAS = "lictor.io/alias-of"
 """An annotation of aliases: the name of the Service that they stand for."""
 GATEWAY_NAME = f"{GROUP}/gateway-name"
@@ -46,6 +51,7 @@ def compose_objects(
     home: str,
     owners: Owners,
     decision: ExposureDecision = ExposureDecision(),
+    pods: GatewayPods = GatewayPods(),
 ) -> list[dict[str, Any]]:
     """Return the Deployment, its disruption budget and the Service, which comes last and has the digest of all."""
     namespace, name = gateway.key
@@ -67,13 +73,14 @@ def compose_objects(
         "ownerReferences": owners,
     }
     pod_annotations = {**SCRAPE_ANNOTATIONS, **user_annotations} if injection.defaults.metrics else user_annotations
+    pod = _pod_spec(injection, pods, selector)
     deployment = {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
         "metadata": metadata,
         "spec": {
             "selector": {"matchLabels": selector},
-            "template": {"metadata": {"labels": labels, "annotations": pod_annotations}, "spec": _pod_spec(injection)},
+            "template": {"metadata": {"labels": labels, "annotations": pod_annotations}, "spec": pod},
         },
     }
     budget = {
@@ -87,7 +94,7 @@ def compose_objects(
             "unhealthyPodEvictionPolicy": "AlwaysAllow",
         },
     }
-    annotations = {**_user_metadata(decision.exposure.annotations), **annotations}
+    annotations = {**_user_metadata(decision.exposure.annotations), **annotations, REPLICAS: str(pods.replicas)}
     if decision.copied is not None:
         annotations[COPIED] = msgspec.json.encode(decision.copied, order="sorted").decode()
     service = {
@@ -170,22 +177,29 @@ def _user_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
     return {key: value for key, value in metadata.items() if not key.startswith((PREFIX, "lictor.io/"))}
 
 
-def _pod_spec(injection: Injection) -> dict[str, Any]:
+def _pod_spec(injection: Injection, pods: GatewayPods, selector: dict[str, str]) -> dict[str, Any]:
     container = {
         **proxy_container(injection, flags=[METRICS_FLAG] if injection.defaults.metrics else []),
         "name": "gateway",
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
         "lifecycle": {"preStop": {"sleep": {"seconds": DRAIN}}},
+        "resources": pods.resources or GATEWAY_RESOURCES,
     }
-    return {
+    optional = {"tolerations": pods.tolerations, "priorityClassName": pods.priority_class_name}
+    spec = {
         "serviceAccountName": ACCOUNT,
         "automountServiceAccountToken": False,
-        "nodeSelector": {"kubernetes.io/os": "linux"},
+        "nodeSelector": {**LINUX, **pods.node_selector},
+        "affinity": anti_affinity(selector, is_required=False),
+        "topologySpreadConstraints": spread_over_zones(selector),
+        **{name: value for name, value in optional.items() if value},
         # Lets it listen on ports 80 and 443 without further privileges.
         "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
         "containers": [container],
         "volumes": list(volumes()),
     }
+    injection.add_pull_secrets(spec)
+    return spec
 
 
 def addresses(service: Service | None) -> Sequence[str]:

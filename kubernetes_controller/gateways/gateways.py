@@ -12,7 +12,7 @@ import msgspec
 
 from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Resource, ServiceAccount, timestamp
+from kubernetes_controller.client.objects import Resource, Service, ServiceAccount, timestamp
 from kubernetes_controller.client.reconciler import ReconcileError, Singleton
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.gateways import deployments, statuses
@@ -46,6 +46,7 @@ class GatewaySync:
         """`job` translates the documents, and is triggered by all else that Gateways depend on."""
         self._api = context.api
         self._injection = context.settings.injection
+        self._pods = context.settings.gateway_pods
         self._services = context.informers.services
         self._accounts = context.informers.accounts
         self._home = context.home
@@ -221,7 +222,7 @@ class GatewaySync:
         if not owners:
             return f"the service account {self._home}/{deployments.ACCOUNT} is missing: apply lictor's manifests again"
         documents = deployments.compose_objects(
-            gateway, self._injection, self._home, owners, decision or ExposureDecision()
+            gateway, self._injection, self._home, owners, decision or ExposureDecision(), self._pods
         )
         present = self._services.get((self._home, name))
         digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
@@ -233,19 +234,29 @@ class GatewaySync:
                 annotations = {
                     key: value
                     for key, value in service["metadata"]["annotations"].items()
-                    if key != deployments.APPLIED
+                    if key not in (deployments.APPLIED, deployments.REPLICAS)
                 }
                 await self._api.apply(
                     paths[-1], {**service, "metadata": {**service["metadata"], "annotations": annotations}}
                 )
             for path, document in zip(paths, documents, strict=True):
                 await self._api.apply(path, document)
+                if document["kind"] == "Deployment":
+                    await self._scale(path, present)
         except KubernetesError as error:
             if not 400 <= error.status < 500:
                 raise
             return str(error)  # E.g. an invalid label: it must not block other gateways.
         log.info("applied a gateway: %s/%s", *gateway.key)
         return ""
+
+    async def _scale(self, deployment: str, service: Service | None) -> None:
+        """Give a Deployment the configured number of Pods, unless an operator or an autoscaler has chosen another."""
+        configured = service.metadata.annotations.get(deployments.REPLICAS, "1") if service is not None else "1"
+        if configured != str(self._pods.replicas):
+            scale = await self._api.get(f"{deployment}/scale")
+            if str(scale["spec"].get("replicas", 0)) == configured:
+                await self._api.merge(f"{deployment}/scale", {"spec": {"replicas": self._pods.replicas}})
 
     async def _update_status(self, resource: Resource, status: dict[str, Any]) -> str:
         """Update a document's status if it has changed; returns the reason of a failure that is worth a retry."""

@@ -6,18 +6,20 @@ The documents are those of `lictor kubernetes manifests`, with Helm's expression
 import json
 from typing import Any
 
-from kubernetes_controller.manifests import documents
-from kubernetes_controller.manifests.chart_values import known_values, values_schema, values_tree
+from kubernetes_controller.kept_objects import HELM_POLICY
+from kubernetes_controller.manifests import documents, upgrade_hook
+from kubernetes_controller.manifests.chart_values import GATEWAY_CLASS, known_values, values_schema, values_tree
 from kubernetes_controller.manifests.values import (
     OWN_API,
     SERVER,
     GatewayPort,
     GatewayValues,
     MeshGateway,
+    PodValues,
     TemplateValues,
     Volume,
 )
-from kubernetes_controller.manifests.yaml_text import Commented, Expression, Loop, document
+from kubernetes_controller.manifests.yaml_text import Commented, Conditional, Expression, Loop, document, documents_if
 from kubernetes_controller.pods.resources import DEFAULT_RESOURCES
 
 MIN_KUBERNETES = (1, 28)
@@ -46,11 +48,92 @@ _VARIABLES = {
     "namespaces": "$values.global.enableConsulNamespaces",
     "mirroring": "$values.connectInject.consulNamespaces",
     "destination": 'ternary "default" $mirroring.consulDestinationNamespace (eq (toString $namespaces) "false")',
+    "backups": "$values.server.snapshotAgent",
+    "former": 'lookup "v1" "{}" $namespace "{}"'.format(*upgrade_hook.FORMER_OBJECTS[-1]),
+    "formerNotes": 'dig "metadata" "annotations" dict $former',
+    "class": f"$values.{GATEWAY_CLASS}",
     "mesh": "$values.meshGateway",
     "istio": 'contains "istio" $values.connectInject.replace',
     "linkerd": 'contains "linkerd" $values.connectInject.replace',
 }
 """The variables that the documents read, so that their lines stay short."""
+
+
+_PARSER = """\
+{{- define "lictor.json" }}
+{{- $value := .value }}
+{{- if kindIs "string" $value }}
+{{- $parsed := fromYaml (print "value:\\n" (indent 2 (tpl $value .root))) }}
+{{- if $parsed.Error }}
+{{- fail (printf "%s is not valid YAML: %s" .name $parsed.Error) }}
+{{- end }}
+{{- $value = $parsed.value }}
+{{- end }}
+{{- if and $value (not (kindIs .kind $value)) }}
+{{- fail (printf "%s must be a %s" .name (ternary "list" "map" (eq .kind "slice"))) }}
+{{- end }}
+{{- toJson ($value | default (ternary list dict (eq .kind "slice"))) }}
+{{- end }}
+"""
+"""A template that gives a map or a list as JSON, which consul-k8s' values often have as a string of YAML."""
+
+_SCALE_DOWN_CHECK = """\
+{{- $running := lookup "apps/v1" "StatefulSet" $namespace "SERVER" }}
+{{- $last := lookup "v1" "Pod" $namespace "SERVER-0" }}
+{{- if and (not $external) $running $last }}
+{{- if and (gt (int $running.spec.replicas) $servers) (not (first $last.spec.containers).lifecycle) }}
+{{- fail "server.replicas: servers of 0.8 or earlier would lose their quorum. Upgrade first, and lower it then" }}
+{{- end }}
+{{- end }}
+""".replace("SERVER", SERVER)
+"""Refuses fewer replicas while the Pod that a rollout replaces last has no hook for that."""
+_NEEDS_HOOK = Expression(f'or (not .Release.IsUpgrade) (and $former (ne (get $formerNotes "{HELM_POLICY}") "keep"))')
+"""Tools that only render the chart, such as Argo CD, cannot look anything up; for them, no release is an upgrade."""
+
+
+def _json(value: str, kind: str = "map") -> str:
+    """Return the pipeline for a value that is a "map" or a "slice", or a string with one."""
+    name = value.removeprefix("$values.").replace("$", "")
+    return f'include "lictor.json" (dict "value" {value} "name" "{name}" "kind" "{kind}" "root" $)'
+
+
+def _optional(value: str, kind: str = "map") -> Conditional:
+    return Conditional(Expression(value), Expression(_json(value, kind)))
+
+
+def _optional_text(value: str) -> Conditional:
+    return Conditional(Expression(value), f"{{{{ {value} }}}}")
+
+
+def _pod_values(section: str) -> PodValues:
+    return PodValues(
+        resources=_optional(f"{section}.resources"),
+        node_selector=Expression(f"fromJson ({_json(f'{section}.nodeSelector')})"),
+        tolerations=_optional(f"{section}.tolerations", "slice"),
+        affinity=_optional(f"{section}.affinity"),
+        spread=_optional(f"{section}.topologySpreadConstraints", "slice"),
+        priority_class=_optional_text(f"{section}.priorityClassName"),
+        labels=Expression(f"fromJson ({_json(f'{section}.extraLabels')})"),
+        annotations=Expression(f"fromJson ({_json(f'{section}.annotations')})"),
+    )
+
+
+def _gateway_pods_flag() -> Expression:
+    """Return the controller's flag with the values for Gateways that are set."""
+    fields = {
+        "replicas": "int $class.deployment.defaultInstances",
+        "resources": f"fromJson ({_json('$class.resources')})",
+        "nodeSelector": f"fromJson ({_json('$class.nodeSelector')})",
+        "tolerations": f"fromJsonArray ({_json('$class.tolerations', 'slice')})",
+        "priorityClassName": '$class.priorityClassName | default ""',
+    }
+    pairs = " ".join(f'"{name}" ({pipeline})' for name, pipeline in fields.items())
+    return Expression(f'toJson (print "-gateway-pods=" (toJson (dict {pairs})))')
+
+
+def _volumes(value: str) -> Loop[Volume]:
+    kinds = Expression('eq .type "secret"'), Expression('eq .type "configMap"')
+    return Loop((f"range {value}",), Volume("{{ .name }}", *kinds, is_loaded=Expression(".load")))
 
 
 def _gateway_fields(gateway: str, name: str) -> dict[str, Any]:
@@ -59,15 +142,14 @@ def _gateway_fields(gateway: str, name: str) -> dict[str, Any]:
         "name": f"{{{{ {gateway}.{name} }}}}",
         "replicas": Expression(f"int {gateway}.replicas"),
         "resources": Expression(f"toJson {gateway}.resources"),
+        "pods": _pod_values(gateway),
     }
 
 
 def _service_fields(gateway: str) -> dict[str, Any]:
-    given = f"({gateway}.service.annotations | default dict)"
-    parsed = f'ternary (fromYaml (toString {given})) {given} (kindIs "string" {given})'
     return {
         "service_type": f"{{{{ {gateway}.service.type }}}}",
-        "service_annotations": Expression(f"toJson ({parsed})"),
+        "service_annotations": Expression(_json(f"{gateway}.service.annotations")),
     }
 
 
@@ -88,13 +170,35 @@ def _each_gateway(section: str, **fields: Any) -> Loop[GatewayValues]:
 
 _CHOICES = TemplateValues(
     image="{{ $image }}",
+    pull_policy=_optional_text("$values.global.imagePullPolicy"),
+    has_pull_secrets=Expression("$values.global.imagePullSecrets"),
+    pull_secrets=Loop(("range $values.global.imagePullSecrets",), "{{ .name }}"),
     namespace="{{ $namespace }}",
     datacenter="{{ $datacenter }}",
     addresses="{{ $addresses }}",
     servers=Expression("$servers"),
     storage="{{ $storage }}",
     storage_class="{{ $storageClass }}",
+    server_pods=_pod_values("$values.server"),
+    server_volumes=_volumes("$values.server.extraVolumes"),
+    extra_config=Conditional(
+        Expression("$values.server.extraConfig"), Expression(f"toJson ({_json('$values.server.extraConfig')})")
+    ),
+    server_metrics=Expression("and (not $external) $values.global.metrics.enableAgentMetrics"),
+    has_backups=Expression("and (not $external) $backups.enabled"),
+    backup_interval="{{ $backups.interval }}",
+    backup_storage="{{ $backups.storage }}",
+    backup_resources=_optional("$backups.resources"),
+    has_backup_secret=Expression("$backups.configSecret.secretName"),
+    backup_secret="{{ $backups.configSecret.secretName }}",
+    backup_secret_key="{{ $backups.configSecret.secretKey | default `config.json` }}",
+    network_policies=Expression("$values.networkPolicy.enabled"),
+    agent_networks=Loop(("range $values.networkPolicy.agentNetworks",), "{{ . }}"),
     controllers=Expression("$controllers"),
+    controller_pods=_pod_values("$values.connectInject"),
+    gateway_pods_flag=_gateway_pods_flag(),
+    node_resources=_optional("$values.connectInject.nodes.resources"),
+    redirector_resources=_optional("$values.connectInject.cni.resources"),
     show_in="{{ $namespace }}",
     auth_method="{{ $authMethod }}",
     api_url="{{ $apiURL }}",
@@ -146,13 +250,7 @@ _CHOICES = TemplateValues(
         **_service_fields("$gateway"),
         ports=Loop(("range $port := $gateway.service.ports",), _port("$port")),
     ),
-    terminating_gateways=_each_gateway(
-        "$values.terminatingGateways",
-        volumes=Loop(
-            ("range $gateway.extraVolumes",),
-            Volume("{{ .name }}", Expression('eq .type "secret"'), Expression('eq .type "configMap"')),
-        ),
-    ),
+    terminating_gateways=_each_gateway("$values.terminatingGateways", volumes=_volumes("$gateway.extraVolumes")),
 )
 
 _NOTES = """\
@@ -191,10 +289,12 @@ def compose_chart(version: str) -> dict[str, str]:
     }
     schema, defaults = values_schema(), values_tree(lambda setting: Commented(setting.meaning, setting.default))
     head = "".join(f"{{{{- ${name} := {text} }}}}\n" for name, text in _VARIABLES.items())
+    hook = documents_if(_NEEDS_HOOK, upgrade_hook.documents(_CHOICES))
     return {
         "Chart.yaml": document("Generated by `lictor kubernetes chart`.", metadata),
         "values.yaml": document("The other values of consul-k8s have no effect.", defaults),
         "values.schema.json": json.dumps(schema, indent=2) + "\n",
-        "templates/lictor.yaml": head + "".join(documents(_CHOICES)),
+        "templates/_json.tpl": _PARSER,
+        "templates/lictor.yaml": "".join((head, _SCALE_DOWN_CHECK, *documents(_CHOICES), *hook)),
         "templates/NOTES.txt": _NOTES.replace("KNOWN", json.dumps(known_values(schema))),
     }

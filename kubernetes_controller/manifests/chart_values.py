@@ -4,9 +4,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from kubernetes_controller.manifests.values import (
+    BACKUP_STORAGE,
     GATEWAY_NAME,
     INGRESS_PORTS,
+    INTERVAL,
+    OBJECT_NAME,
     PROXIES,
+    PULL_POLICIES,
     RESERVED_NAMES,
     SELINUX_TYPE,
     SERVICE_TYPES,
@@ -33,6 +37,12 @@ _PORT: dict[str, Any] = {"type": "integer", "minimum": 1, "maximum": 65535}
 _OPTIONAL_PORT = {**_PORT, "type": ["integer", "null"]}
 _REPLICAS: dict[str, Any] = {"type": "integer", "minimum": 0, "maximum": 100}
 _SHORT_NAME = {**_TEXT, "pattern": f"^{GATEWAY_NAME}$"}
+_OBJECT_NAME = {**_TEXT, "pattern": f"^{OBJECT_NAME}$"}
+_SIZE = {**_TEXT, "pattern": r"^[0-9]{1,9}([KMGTP]i?)?$"}
+# As in consul-k8s, these may also be strings of YAML.
+_MAP: dict[str, Any] = {"type": ["object", "string", "null"]}
+_LIST: dict[str, Any] = {"type": ["array", "string", "null"]}
+GATEWAY_CLASS = "connectInject.apiGateway.managedGatewayClass"
 _GATEWAY_NAME = {**_SHORT_NAME, "not": {"pattern": f"^(lictor-.*|{'|'.join(RESERVED_NAMES)})$"}}
 
 
@@ -40,7 +50,27 @@ def _list_of(required: list[str], **properties: dict[str, Any]) -> dict[str, Any
     return {"type": "array", "items": {"type": "object", "required": required, "properties": properties}}
 
 
+def _of_nodes(prefix: str) -> Iterator[Setting]:
+    yield Setting(f"{prefix}.nodeSelector", None, "Labels of the nodes on which the Pods may run.", _MAP)
+    yield Setting(f"{prefix}.tolerations", None, "Tolerations of the Pods.", _LIST)
+    yield Setting(f"{prefix}.priorityClassName", "", "PriorityClass of the Pods.", {"type": ["string", "null"]})
+
+
+def _of_pods(prefix: str) -> Iterator[Setting]:
+    yield from _of_nodes(prefix)
+    yield Setting(f"{prefix}.affinity", None, "Replaces the affinity that puts the Pods on different nodes.", _MAP)
+    meaning = "Replaces the constraint that prefers different zones."
+    yield Setting(f"{prefix}.topologySpreadConstraints", None, meaning, _LIST)
+    yield Setting(f"{prefix}.annotations", None, "More annotations of the Pods.", _MAP)
+    yield Setting(f"{prefix}.extraLabels", None, "More labels of the Pods.", _MAP)
+
+
+def _resources(prefix: str, subject: str) -> Setting:
+    return Setting(f"{prefix}.resources", None, f"Replaces the requests of {subject}, which has no limits.", _MAP)
+
+
 def _of_gateway(prefix: str) -> Iterator[Setting]:
+    yield from _of_pods(prefix)
     yield Setting(f"{prefix}.replicas", 1, "Number of Pods.", _REPLICAS)
     yield Setting(f"{prefix}.resources", GATEWAY_RESOURCES, "Resources of each Pod.", {"type": "object"})
 
@@ -48,7 +78,7 @@ def _of_gateway(prefix: str) -> Iterator[Setting]:
 def _of_service(prefix: str, kind: str) -> Iterator[Setting]:
     yield Setting(f"{prefix}.service.type", kind, "Type of the mesh gateway's Service.", {"enum": list(SERVICE_TYPES)})
     meaning = "Annotations of its Service, as a map or a YAML string."
-    yield Setting(f"{prefix}.service.annotations", None, meaning, {"type": ["object", "string", "null"]})
+    yield Setting(f"{prefix}.service.annotations", None, meaning, _MAP)
 
 
 def _with_gateways(section: str, name: str, *defaults: Setting) -> Iterator[Setting]:
@@ -83,6 +113,19 @@ SETTINGS = (
         {"type": ["boolean", "null"]},
     ),
     Setting("global.image", "lictor", "Image of lictor, with Envoy.", {**_TEXT, "pattern": r"^\S+$"}),
+    Setting("global.imagePullPolicy", "", "When nodes pull the image.", {"enum": ["", None, *PULL_POLICIES]}),
+    Setting(
+        "global.imagePullSecrets",
+        [],
+        "Secrets for pulling the image, each with a name. Namespaces with proxies need Secrets of these names, too.",
+        _list_of(["name"], name=_OBJECT_NAME),
+    ),
+    Setting(
+        "global.metrics.enableAgentMetrics",
+        False,
+        "Let Prometheus read the metrics of the servers, on port 8504 and without a token.",
+        _BOOL,
+    ),
     Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, on port 20200.", _BOOL),
     Setting("global.peering.enabled", False, "Reconcile PeeringAcceptors and PeeringDialers.", _BOOL),
     Setting(
@@ -91,12 +134,60 @@ SETTINGS = (
         "Number of servers, each on its own node.",
         {"type": "integer", "enum": [1, 3, 5, 7]},
     ),
-    Setting("server.storage", "10Gi", "Size of each server's disk.", {**_TEXT, "pattern": r"^[0-9]{1,9}([KMGTP]i?)?$"}),
+    Setting("server.storage", "10Gi", "Size of each server's disk.", _SIZE),
     Setting(
         "server.storageClass",
         None,
         "Storage class of the servers' disks; by default, the cluster's.",
         {"type": ["string", "null"], "pattern": "^[a-z0-9.-]*$"},
+    ),
+    _resources("server", "a server"),
+    *_of_pods("server"),
+    Setting(
+        "server.extraConfig",
+        None,
+        "More configuration of the servers, as a map or a string of JSON. It replaces the chart's own.",
+        _MAP,
+    ),
+    Setting(
+        "server.extraVolumes",
+        [],
+        "Each has a type (secret or configMap) and a name; its files are in /consul/userconfig/NAME.\n"
+        "With load: true, they are configuration files.",
+        _list_of(["type", "name"], type={"enum": ["secret", "configMap"]}, name=_SHORT_NAME, load=_BOOL),
+    ),
+    Setting("server.snapshotAgent.enabled", False, "Save snapshots, and keep the last 30.", _BOOL),
+    Setting(
+        "server.snapshotAgent.interval",
+        "1h",
+        "Time between two snapshots.",
+        {**_TEXT, "pattern": f"^{INTERVAL}$", "minLength": 2},
+    ),
+    Setting("server.snapshotAgent.storage", BACKUP_STORAGE, "Size of the volume for snapshots.", _SIZE),
+    Setting(
+        "server.snapshotAgent.configSecret.secretName",
+        None,
+        "Secret with a configuration file of `lictor snapshot agent`, as for a bucket in place of the volume.",
+        {**_OBJECT_NAME, "type": ["string", "null"]},
+    ),
+    Setting(
+        "server.snapshotAgent.configSecret.secretKey",
+        "config.json",
+        "The key of that file.",
+        {"type": ["string", "null"], "pattern": "^[A-Za-z0-9._-]+$"},
+    ),
+    _resources("server.snapshotAgent", "the snapshot agent"),
+    Setting(
+        "networkPolicy.enabled",
+        False,
+        "Add NetworkPolicies that allow what lictor's own Pods need, and keep others from the servers' internal ports.",
+        _BOOL,
+    ),
+    Setting(
+        "networkPolicy.agentNetworks",
+        [],
+        "Networks of agents and other datacenters outside the cluster, which may use those ports.",
+        {"type": "array", "items": {**_TEXT, "pattern": "^[0-9A-Fa-f.:]+/[0-9]{1,3}$"}},
     ),
     Setting(
         "externalServers.enabled",
@@ -117,6 +208,8 @@ SETTINGS = (
         {"type": ["string", "null"], "pattern": r"^(https://[A-Za-z0-9.:\[\]-]+)?$"},
     ),
     Setting("connectInject.replicas", 2, "Number of controllers.", {"type": "integer", "minimum": 1, "maximum": 10}),
+    _resources("connectInject", "a controller"),
+    *_of_pods("connectInject"),
     Setting("connectInject.default", False, "Add a proxy to every Pod that does not opt out.", _BOOL),
     Setting(
         "connectInject.transparentProxy.defaultEnabled",
@@ -132,6 +225,8 @@ SETTINGS = (
         "The release's namespace must allow privileged Pods.",
         _BOOL,
     ),
+    _resources("connectInject.cni", "a redirector"),
+    _resources("connectInject.nodes", "a node's proxy"),
     Setting(
         "connectInject.nodes.seLinuxType",
         "",
@@ -191,6 +286,14 @@ SETTINGS = (
         _NAME,
     ),
     Setting("apiGateway.enabled", False, "Serve the Gateways and Ingresses that have lictor's class.", _BOOL),
+    Setting(
+        f"{GATEWAY_CLASS}.deployment.defaultInstances",
+        2,
+        "Number of Pods of each Gateway and IngressClass, unless its Deployment has been scaled to another.",
+        {**_REPLICAS, "minimum": 1},
+    ),
+    _resources(GATEWAY_CLASS, "such a Pod"),
+    *_of_nodes(GATEWAY_CLASS),
     Setting("syncCatalog.enabled", False, "Sync Services that are not in the mesh.", _BOOL),
     Setting("syncCatalog.default", True, "Sync all Services that do not opt out; otherwise they must opt in.", _BOOL),
     Setting("syncCatalog.toConsul", True, "Register Services in the catalog.", _BOOL),

@@ -10,10 +10,11 @@ from kubernetes_controller.documents.definitions import CONDITION_GROUPS, api_gr
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
-from kubernetes_controller.manifests.values import SECRET, TemplateValues
-from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
+from kubernetes_controller.manifests.values import TemplateValues
+from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if, items_for
 from kubernetes_controller.on_demand.plans import SIZES
 from kubernetes_controller.other_meshes import switches
+from kubernetes_controller.secrets import TRUST_SECRET
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
 from mesh.documents.istio import mesh_config
@@ -43,13 +44,13 @@ def documents(values: TemplateValues) -> Iterator[str]:
             ),
             parts.rule("", "coordination.k8s.io", "leases", "get update", [NAME]),
             parts.rule(
-                "The webhook's CA, and the defaults of this installation.",
+                "The webhook's CA, and the defaults of this installation; a copy of the mesh's CA.",
                 "core",
                 "secrets",
-                "get update",
-                [NAME],
+                "get create patch update",
+                [NAME, TRUST_SECRET],
             ),
-            parts.rule("The sizes that sleeping Deployments had.", "core", "configmaps", "get patch", [SIZES]),
+            parts.rule("The sizes that sleeping Deployments had.", "core", "configmaps", "get create patch", [SIZES]),
         ],
         namespace,
     )
@@ -65,14 +66,6 @@ def documents(values: TemplateValues) -> Iterator[str]:
     ]
     yield from documents_if(
         values.shows, [parts.role_with_binding("", IMPORTER_ROLE, namespace, shown, values.show_in, account=NAME)]
-    )
-    yield document(
-        "Empty: the controller that starts first fills it.",
-        {"apiVersion": "v1", "kind": "Secret", "metadata": parts.metadata(NAME, namespace)},
-    )
-    yield document(
-        "Empty: the controller notes here the size of each Deployment that it scales to zero.",
-        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": parts.metadata(SIZES, namespace)},
     )
     yield from gateways.documents(values)
     tokens = parts.rule(
@@ -156,8 +149,10 @@ def _deployment(values: TemplateValues) -> str:
         f"-servers={values.addresses}",
         f"-datacenter={values.datacenter}",
         f"-image={values.image}",
+        values.pull_policy._replace(value=f"-image-pull-policy={values.pull_policy.value}"),
+        *items_for(values.pull_secrets, lambda name: f"-image-pull-secret={name}"),
         f"-ca-file={parts.AUTHORITY_FILE}",
-        "-token-file=/etc/lictor/servers/token",
+        f"-token-file={parts.TOKEN_FILE}",
         "-token-review=/etc/lictor/token-review",
         f"-api-url={values.api_url}",
         f"-auth-method={values.auth_method}",
@@ -176,17 +171,19 @@ def _deployment(values: TemplateValues) -> str:
         Conditional(values.metrics, "-metrics"),
         Conditional(values.shows, f"-show-in={values.show_in}"),
         Conditional(values.gateways, "-gateways"),
+        Conditional(values.gateways, values.gateway_pods_flag),
         Conditional(values.peering, "-peering"),
+        Conditional(values.own_servers, "-own-servers"),
+        Conditional(values.server_metrics, "-server-metrics"),
     ]
     container = {
         "name": "controller",
-        "image": values.image,
-        "command": ["lictor"],
+        **parts.image(values),
         "args": arguments,
         "env": [parts.field_variable("POD_NAME", "metadata.name")],
         "ports": [{"name": "webhook", "containerPort": _PORT}],
         "readinessProbe": {"httpGet": {"scheme": "HTTPS", "path": "/ready", "port": _PORT}, "periodSeconds": 3},
-        "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
+        "resources": values.controller_pods.resources.or_else({"requests": {"cpu": "50m", "memory": "128Mi"}}),
         "securityContext": parts.CONTAINER_SECURITY,
         "volumeMounts": [
             parts.AUTHORITY_MOUNT,
@@ -194,15 +191,14 @@ def _deployment(values: TemplateValues) -> str:
             {"name": "tmp", "mountPath": "/tmp"},
         ],
     }
-    files = [{"key": key, "path": key} for key in ("ca.crt", "token")]
     pod = {
         "serviceAccountName": NAME,
-        "nodeSelector": parts.LINUX,
-        "affinity": parts.anti_affinity("controller", required=False),
+        **parts.pull_secrets(values),
+        **parts.placement(values.controller_pods, "controller"),
         "securityContext": parts.POD_SECURITY,
         "containers": [container],
         "volumes": [
-            {"name": "servers", "secret": {"secretName": SECRET, "items": files}},
+            parts.TOKEN_VOLUME,
             {"name": "token-review", "secret": {"secretName": REVIEWER}},
             {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],
@@ -216,7 +212,7 @@ def _deployment(values: TemplateValues) -> str:
             "spec": {
                 "replicas": values.controllers,
                 "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels}, "spec": pod},
+                "template": {"metadata": parts.pod_metadata(values.controller_pods, "controller"), "spec": pod},
             },
         },
     )

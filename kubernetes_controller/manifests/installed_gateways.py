@@ -25,9 +25,6 @@ from kubernetes_controller.pods.injection import (
 from kubernetes_controller.services import installed_gateways as installed
 from model.kinds import ServiceKind
 
-_FILES = "/consul/userconfig"
-"""Where a terminating gateway's volumes are mounted, as in consul-k8s."""
-
 
 def documents(values: TemplateValues) -> Iterator[str]:
     """Yield everything that the gateways need."""
@@ -95,12 +92,9 @@ def _workload(
         image=values.image, servers=values.addresses, datacenter=values.datacenter, auth_method=values.auth_method
     )
     container = proxy_container(injection, flags=[f"-ca-file={parts.AUTHORITY_FILE}"])
-    files = items_for(
-        gateway.volumes,
-        lambda item: {"name": f"files-{item.name}", "mountPath": f"{_FILES}/{item.name}", "readOnly": True},
-    )
     container |= {
         "name": "gateway",
+        **parts.image(values),
         "args": [*container["args"], Conditional(values.metrics, METRICS_FLAG)],
         **({"ports": ports} if ports else {}),
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
@@ -108,33 +102,26 @@ def _workload(
             "It keeps serving until callers have been updated.", {"preStop": {"exec": {"command": ["sleep", "5"]}}}
         ),
         "resources": gateway.resources,
-        "volumeMounts": [*container["volumeMounts"], parts.AUTHORITY_MOUNT, *files],
+        "volumeMounts": [*container["volumeMounts"], parts.AUTHORITY_MOUNT, *parts.user_mounts(gateway.volumes)],
     }
-    sources = items_for(
-        gateway.volumes,
-        lambda item: {
-            "name": f"files-{item.name}",
-            "secret": Conditional(item.is_secret, {"secretName": item.name}),
-            "configMap": Conditional(item.is_config_map, {"name": item.name}),
-        },
-    )
     low_ports = {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]}
     pod = {
         "serviceAccountName": gateway.name,
         "automountServiceAccountToken": False,
-        "nodeSelector": parts.LINUX,
-        "affinity": parts.anti_affinity(gateway.name, required=False),
+        **parts.pull_secrets(values),
+        **parts.placement(gateway.pods, gateway.name),
         "securityContext": Commented("It may listen on 80 and 443.", low_ports),
         "containers": [container],
-        "volumes": [*volumes(), parts.AUTHORITY_VOLUME, *sources],
+        "volumes": [*volumes(), parts.AUTHORITY_VOLUME, *parts.user_volumes(gateway.volumes)],
     }
     labels = _selector(gateway)
     scraped = {name: Conditional(values.metrics, value) for name, value in SCRAPE_ANNOTATIONS.items()}
     template = {
-        "metadata": {"labels": labels, "annotations": {installed.KIND: kind, **scraped, **annotations}},
+        "metadata": parts.pod_metadata(gateway.pods, gateway.name, {installed.KIND: kind, **scraped, **annotations}),
         "spec": pod,
     }
     spec = {"replicas": gateway.replicas, "selector": {"matchLabels": labels}, "template": template}
     yield document(
         "", {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": _metadata(values, gateway), "spec": spec}
     )
+    yield parts.budget("", f"lictor-{gateway.name}", values.namespace, gateway.name, may_evict_unready=True)

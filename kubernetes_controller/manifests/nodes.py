@@ -6,6 +6,7 @@ from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import DATA_PORT, XDS_PORT, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
 from kubernetes_controller.pods.injection import METRICS_FLAG, METRICS_PORT, READY_PORT, REDIRECTOR, SCRAPE_ANNOTATIONS
+from kubernetes_controller.pods.placement import LINUX
 
 NAME = "lictor-node"
 _NETWORKS, _STATE = "/var/run/netns", "/run/lictor-proxy"
@@ -24,8 +25,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
     yield _quota(NAME, namespace, "node")
     container = {
         "name": "proxy",
-        "image": values.image,
-        "command": ["lictor"],
+        **parts.image(values),
         "args": [
             "kubernetes",
             "node-proxy",
@@ -41,7 +41,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "env": [parts.field_variable("NODE_NAME", "spec.nodeName")],
         "ports": [{"name": "ready", "containerPort": READY_PORT}, {"name": "metrics", "containerPort": METRICS_PORT}],
         "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 3},
-        "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
+        "resources": values.node_resources.or_else({"requests": {"cpu": "100m", "memory": "128Mi"}}),
         "securityContext": {
             "runAsUser": 0,
             "runAsGroup": 0,
@@ -62,7 +62,8 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "priorityClassName": Commented(
             "A node that is low on memory must not evict the proxy of all its Pods first.", _PRIORITY
         ),
-        "nodeSelector": parts.LINUX,
+        **parts.pull_secrets(values),
+        "nodeSelector": LINUX,
         "tolerations": Commented("Wherever Pods may run, their proxy must run too.", [{"operator": "Exists"}]),
         "containers": [container],
         "volumes": [
@@ -103,11 +104,10 @@ def redirector_documents(values: TemplateValues) -> Iterator[str]:
     yield _quota(REDIRECTOR, namespace, REDIRECTOR)
     container = {
         "name": "redirector",
-        "image": values.image,
-        "command": ["lictor"],
+        **parts.image(values),
         "args": ["kubernetes", "redirector", f"-networks={_NETWORKS}"],
         "env": [parts.field_variable("NODE_NAME", "spec.nodeName")],
-        "resources": {"requests": {"cpu": "10m", "memory": "48Mi"}},
+        "resources": values.redirector_resources.or_else({"requests": {"cpu": "10m", "memory": "48Mi"}}),
         "securityContext": {
             "runAsUser": 0,
             "runAsGroup": 0,
@@ -125,7 +125,8 @@ def redirector_documents(values: TemplateValues) -> Iterator[str]:
         "automountServiceAccountToken": False,
         "hostNetwork": Commented("By this it recognizes the node's network, to leave it alone. It has no port.", True),
         "priorityClassName": _PRIORITY,
-        "nodeSelector": parts.LINUX,
+        **parts.pull_secrets(values),
+        "nodeSelector": LINUX,
         "tolerations": [{"operator": "Exists"}],
         "containers": [container],
         "volumes": [_NETWORKS_VOLUME],

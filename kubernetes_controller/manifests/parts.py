@@ -3,8 +3,10 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kubernetes_controller.manifests.values import SECRET
-from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
+from kubernetes_controller.kept_objects import KEEP_ANNOTATIONS, KEEP_LABEL
+from kubernetes_controller.manifests.values import SECRET, PodValues, TemplateValues, Volume
+from kubernetes_controller.manifests.yaml_text import Commented, Conditional, Loop, document, entries_of, items_for
+from kubernetes_controller.pods.placement import LINUX, anti_affinity, spread_over_zones
 
 NAME, COMPONENT = "app.kubernetes.io/name", "app.kubernetes.io/component"
 RBAC = "rbac.authorization.k8s.io"
@@ -16,6 +18,11 @@ def metadata(name: str, namespace: str = "", component: str = "") -> dict[str, A
     if namespace:
         result["namespace"] = namespace
     return {**result, "labels": labels(component)}
+
+
+def kept_metadata(name: str) -> dict[str, Any]:
+    """Return the metadata of a cluster-scoped object that stays when lictor is uninstalled."""
+    return {"name": name, "labels": labels() | KEEP_LABEL, "annotations": KEEP_ANNOTATIONS}
 
 
 def labels(component: str = "") -> dict[str, str]:
@@ -85,30 +92,86 @@ def service(
     return document(comment, {"apiVersion": "v1", "kind": "Service", "metadata": object_metadata, "spec": spec})
 
 
-def budget(comment: str, name: str, namespace: str, component: str) -> str:
+def budget(comment: str, name: str, namespace: str, component: str, may_evict_unready: bool = False) -> str:
     """Return a PodDisruptionBudget that lets only one Pod at a time be evicted."""
+    spec = {
+        "maxUnavailable": 1,
+        "selector": {"matchLabels": labels(component)},
+        "unhealthyPodEvictionPolicy": Conditional(may_evict_unready, "AlwaysAllow"),
+    }
+    object_metadata = metadata(name, namespace, component)
     return document(
-        comment,
-        {
-            "apiVersion": "policy/v1",
-            "kind": "PodDisruptionBudget",
-            "metadata": metadata(name, namespace, component),
-            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": labels(component)}},
+        comment, {"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": object_metadata, "spec": spec}
+    )
+
+
+def image(values: TemplateValues) -> dict[str, Any]:
+    """Return the fields of a container that runs lictor."""
+    return {"image": values.image, "imagePullPolicy": values.pull_policy, "command": ["lictor"]}
+
+
+def pull_secrets(values: TemplateValues) -> dict[str, Any]:
+    """Return the field with which a Pod pulls the image."""
+    names = items_for(values.pull_secrets, lambda name: {"name": name})
+    return {"imagePullSecrets": Conditional(values.has_pull_secrets, names)}
+
+
+def node_choice(pods: PodValues) -> dict[str, Any]:
+    """Return the fields that say on which nodes Pods may run."""
+    return {"nodeSelector": {**LINUX, **entries_of(pods.node_selector)}, "tolerations": pods.tolerations}
+
+
+def placement(pods: PodValues, component: str, needs_own_node: bool = False) -> dict[str, Any]:
+    """Return the fields that say where a component's Pods run: by default apart, and in different zones."""
+    return {
+        **node_choice(pods),
+        "affinity": pods.affinity.or_else(anti_affinity(labels(component), needs_own_node)),
+        "topologySpreadConstraints": pods.spread.or_else(spread_over_zones(labels(component))),
+        "priorityClassName": pods.priority_class,
+    }
+
+
+def pod_metadata(pods: PodValues, component: str, annotations: Mapping[str, Any] = {}) -> dict[str, Any]:
+    """Return the metadata of a component's Pods."""
+    return {
+        "labels": {**entries_of(pods.labels), **labels(component)},
+        "annotations": {**annotations, **entries_of(pods.annotations)},
+    }
+
+
+def user_mounts(volumes: tuple[Volume, ...] | Loop[Volume]) -> list[Any]:
+    """Return the mounts of `user_volumes`."""
+    return items_for(
+        volumes, lambda item: {"name": f"files-{item.name}", "mountPath": f"{USER_FILES}/{item.name}", "readOnly": True}
+    )
+
+
+def user_volumes(volumes: tuple[Volume, ...] | Loop[Volume]) -> list[Any]:
+    """Return the volumes for the Secrets and ConfigMaps that a user has named."""
+    return items_for(
+        volumes,
+        lambda item: {
+            "name": f"files-{item.name}",
+            "secret": Conditional(item.is_secret, {"secretName": item.name}),
+            "configMap": Conditional(item.is_config_map, {"name": item.name}),
         },
     )
 
 
-def anti_affinity(component: str, required: bool) -> dict[str, Any]:
-    """Return the anti-affinity that spreads a component's Pods across nodes, either required or preferred."""
-    term = {"labelSelector": {"matchLabels": labels(component)}, "topologyKey": "kubernetes.io/hostname"}
-    if required:
-        return {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
-    preferred = [{"weight": 100, "podAffinityTerm": term}]
-    return {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}}
+def claim_template(name: str, size: str, values: TemplateValues) -> dict[str, Any]:
+    """Return the template of a StatefulSet's volumes."""
+    spec = {
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": size}},
+        "storageClassName": Conditional(values.names_storage, values.storage_class),
+    }
+    return {"metadata": {"name": name}, "spec": spec}
 
 
-LINUX = {"kubernetes.io/os": "linux"}
-"""The node selector of our Pods."""
+KEEP_CLAIMS = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"}}
+"""The field with which a StatefulSet's volumes outlive it."""
+USER_FILES = "/consul/userconfig"
+"""Where the volumes that users name are mounted, as in consul-k8s."""
 CONTAINER_SECURITY = {
     "allowPrivilegeEscalation": False,
     "readOnlyRootFilesystem": True,
@@ -126,6 +189,12 @@ POD_SECURITY = {
 AUTHORITY_FILE = "/etc/lictor/servers/ca.crt"
 """The path of the servers' CA certificate in Pods that have the following volume and mount."""
 AUTHORITY_VOLUME = {"name": "servers", "secret": {"secretName": SECRET, "items": [{"key": "ca.crt", "path": "ca.crt"}]}}
+TOKEN_FILE = "/etc/lictor/servers/token"
+TOKEN_VOLUME = {
+    "name": "servers",
+    "secret": {"secretName": SECRET, "items": [{"key": key, "path": key} for key in ("ca.crt", "token")]},
+}
+"""In place of the volume above, for Pods that also need the management token."""
 AUTHORITY_MOUNT = {"name": "servers", "mountPath": "/etc/lictor/servers", "readOnly": True}
 
 

@@ -54,7 +54,7 @@ def documents() -> Iterator[str]:
             {
                 "apiVersion": "apiextensions.k8s.io/v1",
                 "kind": "CustomResourceDefinition",
-                "metadata": parts.metadata(f"{plural}.{GROUP}"),
+                "metadata": parts.kept_metadata(f"{plural}.{GROUP}"),
                 "spec": {"group": GROUP, "names": names, "scope": "Namespaced", "versions": [_version(kind)]},
             },
         )

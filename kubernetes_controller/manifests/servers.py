@@ -1,14 +1,20 @@
 """The servers: their permissions, their disks, and their Services."""
 
 from collections.abc import Iterator
+from typing import Any
 
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import DATA_PORT, SECRET, SERVER, XDS_PORT, TemplateValues
-from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
+from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document, documents_if, items_for
+from kubernetes_controller.secrets import TRUST_SECRET
+from model.scrapes import METRICS_PORT
 
 HEADLESS_SERVICE = "lictor-servers"
 """The headless Service by which servers find each other."""
-_SERF, _RPC, _DNS = 8301, 8300, 8600
+EXTRA_CONFIG = "LICTOR_EXTRA_CONFIG"
+"""The variable with more configuration for a server, as JSON."""
+RPC_PORT, SERF_PORT, WAN_SERF_PORT, DNS_PORT = 8300, 8301, 8302, 8600
+_SCRAPE_ANNOTATIONS = {"prometheus.io/scrape": "true", "prometheus.io/port": str(METRICS_PORT)}
 
 
 def documents(values: TemplateValues) -> Iterator[str]:
@@ -16,13 +22,16 @@ def documents(values: TemplateValues) -> Iterator[str]:
     namespace = values.namespace
     yield parts.account("Servers.", SERVER, namespace)
     needs = "The server that starts first creates the CA, the gossip key and the first token."
-    yield parts.role_with_binding(
-        "", SERVER, namespace, [parts.rule(needs, "core", "secrets", "get update", [SECRET])], namespace
-    )
-    yield document(
-        "Empty: the first server fills it. Deleting these manifests deletes it, and whatever it encrypts is then lost.",
-        {"apiVersion": "v1", "kind": "Secret", "metadata": parts.metadata(SECRET, namespace)},
-    )
+    rules = [
+        parts.rule(needs, "core", "secrets", "get create patch update", [SECRET]),
+        parts.rule(
+            "Servers that have lost their data continue the same mesh.", "core", "secrets", "get", [TRUST_SECRET]
+        ),
+        parts.rule("Only the server with the oldest volume may create keys.", "core", "persistentvolumeclaims", "list"),
+        parts.rule("The number of servers, and those that must leave.", "apps", "statefulsets", "get", [SERVER]),
+        parts.rule("", "core", "pods", "list"),
+    ]
+    yield parts.role_with_binding("", SERVER, namespace, rules, namespace)
     yield parts.service(
         "Where Pods reach the servers (https), and where their proxies are configured (grpc-tls).",
         SERVER,
@@ -35,7 +44,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
         HEADLESS_SERVICE,
         namespace,
         "server",
-        {"serf": (_SERF, _SERF), "rpc": (_RPC, _RPC)},
+        {"serf": (SERF_PORT, SERF_PORT), "rpc": (RPC_PORT, RPC_PORT)},
         clusterIP="None",
         publishNotReadyAddresses=True,
     )
@@ -44,60 +53,76 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "lictor-dns",
         namespace,
         "server",
-        {"dns-udp": (53, _DNS), "dns-tcp": (53, _DNS)},
+        {"dns-udp": (53, DNS_PORT), "dns-tcp": (53, DNS_PORT)},
     )
     budget = parts.budget("One server at a time may be evicted.", SERVER, namespace, "server")
     yield from documents_if(values.several_servers, [budget])
     yield _stateful_set(values)
 
 
-def _stateful_set(values: TemplateValues) -> str:
-    labels = parts.labels("server")
-    container = {
+def _container(values: TemplateValues) -> dict[str, Any]:
+    def probe(path: str, **timing: int) -> dict[str, Any]:
+        return {"httpGet": {"scheme": "HTTPS", "path": path, "port": DATA_PORT}, **timing}
+
+    loaded = items_for(
+        values.server_volumes, lambda item: Conditional(item.is_loaded, f"-config-dir={parts.USER_FILES}/{item.name}")
+    )
+    metrics = Conditional(values.server_metrics, f"-hcl=ports {{ metrics = {METRICS_PORT} }}")
+    return {
         "name": "server",
-        "image": values.image,
-        "command": ["lictor"],
-        "args": ["kubernetes", "server", f"-expect={values.servers}", f"-datacenter={values.datacenter}"],
+        **parts.image(values),
+        "args": ["kubernetes", "server", f"-datacenter={values.datacenter}", "--", metrics, *loaded],
         "env": [
             parts.field_variable("POD_NAME", "metadata.name"),
             parts.field_variable("POD_NAMESPACE", "metadata.namespace"),
             parts.field_variable("POD_IP", "status.podIP"),
+            values.extra_config._replace(value={"name": EXTRA_CONFIG, "value": values.extra_config.value}),
         ],
         "ports": [
             {"name": "https", "containerPort": DATA_PORT},
             {"name": "grpc-tls", "containerPort": XDS_PORT},
-            {"name": "rpc", "containerPort": _RPC},
-            {"name": "serf", "containerPort": _SERF},
-            {"name": "dns-udp", "containerPort": _DNS, "protocol": "UDP"},
-            {"name": "dns-tcp", "containerPort": _DNS},
+            {"name": "rpc", "containerPort": RPC_PORT},
+            {"name": "serf", "containerPort": SERF_PORT},
+            {"name": "dns-udp", "containerPort": DNS_PORT, "protocol": "UDP"},
+            {"name": "dns-tcp", "containerPort": DNS_PORT},
+            Conditional(values.server_metrics, {"name": "metrics", "containerPort": METRICS_PORT}),
         ],
-        "readinessProbe": {
-            # A read that needs a leader and no token: /v1/status/leader returns 200 even without a leader.
-            "httpGet": {"scheme": "HTTPS", "path": "/v1/catalog/node/ready", "port": DATA_PORT},
-            "periodSeconds": 3,
-            "timeoutSeconds": 5,
-        },
-        "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
+        "readinessProbe": Commented(
+            "It votes and has caught up, so the next server may go.",
+            probe("/v1/status/ready", periodSeconds=3, timeoutSeconds=5),
+        ),
+        "startupProbe": Commented(
+            "This path responds without a leader, too. A large state may take an hour to load.",
+            probe("/v1/status/leader", periodSeconds=2, timeoutSeconds=5, failureThreshold=1800),
+        ),
+        "livenessProbe": probe("/v1/status/leader", periodSeconds=10, timeoutSeconds=10, failureThreshold=12),
+        "lifecycle": {"preStop": {"exec": {"command": ["lictor", "kubernetes", "stop-server"]}}},
+        "resources": values.server_pods.resources.or_else({"requests": {"cpu": "100m", "memory": "256Mi"}}),
         "securityContext": parts.CONTAINER_SECURITY,
-        "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "tmp", "mountPath": "/tmp"}],
+        "volumeMounts": [
+            {"name": "data", "mountPath": "/data"},
+            {"name": "tmp", "mountPath": "/tmp"},
+            *parts.user_mounts(values.server_volumes),
+        ],
     }
-    claim = {
-        "accessModes": ["ReadWriteOnce"],
-        "resources": {"requests": {"storage": values.storage}},
-        "storageClassName": Conditional(values.names_storage, values.storage_class),
-    }
+
+
+def _stateful_set(values: TemplateValues) -> str:
     pod = {
         "serviceAccountName": SERVER,
         "terminationGracePeriodSeconds": 60,
-        "nodeSelector": parts.LINUX,
-        "affinity": parts.anti_affinity("server", required=True),
+        **parts.pull_secrets(values),
+        **parts.placement(values.server_pods, "server", needs_own_node=True),
         "securityContext": parts.POD_SECURITY,
-        "containers": [container],
-        # Keys are written there, so it is in memory.
-        "volumes": [{"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}}],
+        "containers": [_container(values)],
+        "volumes": [
+            {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},  # Keys are written there.
+            *parts.user_volumes(values.server_volumes),
+        ],
     }
+    scraped = {name: Conditional(values.server_metrics, value) for name, value in _SCRAPE_ANNOTATIONS.items()}
     return document(
-        "The servers. Each keeps its disk when it moves; the disks are deleted with the StatefulSet.",
+        "The servers. Each keeps its disk when it moves, and the disks outlive the StatefulSet.",
         {
             "apiVersion": "apps/v1",
             "kind": "StatefulSet",
@@ -106,10 +131,10 @@ def _stateful_set(values: TemplateValues) -> str:
                 "serviceName": HEADLESS_SERVICE,
                 "replicas": values.servers,
                 "podManagementPolicy": "Parallel",
-                "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Retain"},
-                "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels}, "spec": pod},
-                "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+                **parts.KEEP_CLAIMS,
+                "selector": {"matchLabels": parts.labels("server")},
+                "template": {"metadata": parts.pod_metadata(values.server_pods, "server", scraped), "spec": pod},
+                "volumeClaimTemplates": [parts.claim_template("data", values.storage, values)],
             },
         },
     )

@@ -1,15 +1,17 @@
 """The settings of an installation."""
 
+import itertools
 import re
 from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
-from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loop
+from kubernetes_controller.manifests.yaml_text import UNSET, Condition, Conditional, Expression, Loop
 from kubernetes_controller.other_meshes.switches import ISTIO, LINKERD, MESHES
 from kubernetes_controller.pods.resources import DEFAULT_RESOURCES, GATEWAY_RESOURCES, parse_resources
 from kubernetes_controller.services.installed_gateways import DEFAULT_PORT
+from kubernetes_controller.settings import GatewayPods
 from model.kinds import ServiceKind
 
 DATA_PORT = 8501
@@ -20,6 +22,10 @@ SERVER = "lictor-server"
 """The Service at which Pods reach servers that run in the cluster."""
 OWN_API = "https://kubernetes.default.svc"
 PROXIES = ("pod", "node", "both")
+PULL_POLICIES = ("Always", "IfNotPresent", "Never")
+OBJECT_NAME = "[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?"
+INTERVAL = "([1-9][0-9]{0,5}h)?([1-9][0-9]{0,5}m)?([1-9][0-9]{0,5}s)?"
+BACKUP_STORAGE = "10Gi"
 SERVICE_TYPES = ("ClusterIP", "NodePort", "LoadBalancer")
 GATEWAY_NAME = "[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?"
 """Shorter than other names, since the names of its objects are prefixed with `lictor-`."""
@@ -39,6 +45,8 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     """The installation's values, each with a working default."""
 
     image: str = "lictor"
+    image_pull_policy: str = ""
+    image_pull_secrets: tuple[str, ...] = ()
     namespace: str = "lictor"
     datacenter: str = "dc1"
     servers: int = 3
@@ -46,6 +54,10 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     server_addresses: tuple[str, ...] = ()
     storage: str = "10Gi"
     storage_class: str = ""
+    backup_interval: str = ""
+    """The time between two snapshots; "" for none."""
+    server_metrics: bool = False
+    network_policies: bool = False
     controllers: int = 2
     inject_all: bool = False
     """Whether Pods get a proxy unless they opt out; otherwise they must opt in."""
@@ -76,6 +88,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     """Where servers that run elsewhere reach the API server; needed for access control."""
     gateways: bool = False
     """Whether lictor runs the Gateways of the Gateway API."""
+    api_gateway_replicas: int = 2
     show_in: str = ""
     """The namespace into which the cluster's other services are imported as Services; "" disables this."""
     peering: bool = False
@@ -130,10 +143,22 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidValue("-replace needs transparent proxies: remove -transparent=false")
         if not 1 <= self.controllers <= 10:
             raise InvalidValue("-controllers: must be from 1 to 10")
-        if problem := next(self._gateway_problems(), ""):
+        if problem := next(itertools.chain(self._operation_problems(), self._gateway_problems()), ""):
             raise InvalidValue(problem)
         if problem := mirroring_problem(self.mirror_prefix, self.destination_namespace):
             raise InvalidValue(problem)
+
+    def _operation_problems(self) -> Iterator[str]:
+        if self.image_pull_policy not in ("", *PULL_POLICIES):
+            yield f"-image-pull-policy: must be one of {', '.join(PULL_POLICIES)}, not {self.image_pull_policy!r}"
+        for name in self.image_pull_secrets:
+            if re.fullmatch(OBJECT_NAME, name) is None:
+                yield f"-image-pull-secret: {name!r} is not the name of a Secret"
+        if re.fullmatch(INTERVAL, self.backup_interval) is None:
+            yield f"-backup-interval: {self.backup_interval!r} is not a time such as 1h or 30m"
+        for flag, value in (("backup-interval", self.backup_interval), ("server-metrics", self.server_metrics)):
+            if value and not self.servers:
+                yield f"-{flag} is for servers in the cluster, and -servers=0 has none"
 
     def _gateway_problems(self) -> Iterator[str]:
         taken = {*RESERVED_NAMES, *([ServiceKind.MESH_GATEWAY] if self.mesh_gateway else [])}
@@ -156,8 +181,9 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             re.fullmatch(r"[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+]", host) and _is_port(port)
         ):
             yield f"-mesh-gateway-address: {self.mesh_gateway_address!r} is not HOST:PORT"
-        if not 1 <= self.gateway_replicas <= 100:
-            yield "-gateway-replicas: must be from 1 to 100"
+        for flag, replicas in (("gateway", self.gateway_replicas), ("api-gateway", self.api_gateway_replicas)):
+            if not 1 <= replicas <= 100:
+                yield f"-{flag}-replicas: must be from 1 to 100"
         for flag, value, needed, gateway in (
             ("mesh-gateway-address", self.mesh_gateway_address, "mesh", self.mesh_gateway),
             ("ingress-port", self.ingress_ports, "ingress", self.ingress_gateways),
@@ -172,6 +198,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
         ports = tuple(GatewayPort(port) for port in dict.fromkeys(map(int, self.ingress_ports)) or INGRESS_PORTS)
         secrets = tuple(Volume(name) for name in dict.fromkeys(self.terminating_secrets))
         replicas = self.gateway_replicas
+        gateway_pods = msgspec.json.encode(GatewayPods(self.api_gateway_replicas), order="sorted")
         return TemplateValues(
             peering=self.peering,
             has_mesh_gateway=self.mesh_gateway,
@@ -192,6 +219,14 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
                 GatewayValues(name=name, replicas=replicas, volumes=secrets) for name in self.terminating_gateways
             ),
             image=self.image,
+            pull_policy=Conditional(bool(self.image_pull_policy), self.image_pull_policy),
+            has_pull_secrets=bool(self.image_pull_secrets),
+            pull_secrets=self.image_pull_secrets,
+            has_backups=bool(self.backup_interval),
+            backup_interval=self.backup_interval,
+            server_metrics=self.server_metrics,
+            network_policies=self.network_policies,
+            gateway_pods_flag=f"-gateway-pods={gateway_pods.decode()}",
             namespace=self.namespace,
             datacenter=self.datacenter,
             addresses=",".join(self.server_addresses) or f"{SERVER}.{self.namespace}.svc",
@@ -255,11 +290,25 @@ class GatewayPort(msgspec.Struct, frozen=True):
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """A Secret or ConfigMap that is mounted in a gateway."""
+    """A Secret or ConfigMap that is mounted in a gateway or a server, which may load it as configuration."""
 
     name: str
     is_secret: Condition = True
     is_config_map: Condition = False
+    is_loaded: Condition = False
+
+
+class PodValues(msgspec.Struct, frozen=True, kw_only=True):
+    """What only the chart's values say about the Pods of a component."""
+
+    resources: Conditional = UNSET
+    node_selector: Expression | None = None
+    tolerations: Conditional = UNSET
+    affinity: Conditional = UNSET
+    spread: Conditional = UNSET
+    priority_class: Conditional = UNSET
+    labels: Expression | None = None
+    annotations: Expression | None = None
 
 
 class GatewayValues(msgspec.Struct, frozen=True, kw_only=True):
@@ -268,6 +317,7 @@ class GatewayValues(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     replicas: int | Expression
     resources: dict[str, Any] | Expression = msgspec.field(default_factory=GATEWAY_RESOURCES.copy)
+    pods: PodValues = PodValues()
     service_type: str = ""
     service_annotations: dict[str, str] | Expression = {}
     ports: tuple[GatewayPort, ...] | Loop[GatewayPort] = ()
@@ -289,6 +339,9 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     """The values that the documents are made of, or Helm's expressions in their place."""
 
     image: str
+    pull_policy: Conditional
+    has_pull_secrets: Condition
+    pull_secrets: tuple[str, ...] | Loop[str]
     namespace: str
     datacenter: str
     addresses: str
@@ -296,7 +349,25 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     servers: int | Expression
     storage: str
     storage_class: str
+    server_pods: PodValues = PodValues()
+    server_volumes: tuple[Volume, ...] | Loop[Volume] = ()
+    extra_config: Conditional = UNSET
+    server_metrics: Condition
+    has_backups: Condition
+    backup_interval: str
+    backup_storage: str = BACKUP_STORAGE
+    backup_resources: Conditional = UNSET
+    has_backup_secret: Condition = False
+    backup_secret: str = ""
+    backup_secret_key: str = ""
+    network_policies: Condition
+    agent_networks: tuple[str, ...] | Loop[str] = ()
+    """Where agents outside the cluster are."""
     controllers: int | Expression
+    controller_pods: PodValues = PodValues()
+    gateway_pods_flag: str | Expression
+    node_resources: Conditional = UNSET
+    redirector_resources: Conditional = UNSET
     show_in: str
     auth_method: str
     api_url: str

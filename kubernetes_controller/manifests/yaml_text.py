@@ -43,6 +43,14 @@ class Conditional(NamedTuple):
     value: Any
     otherwise: Any = None
 
+    def or_else(self, default: Any) -> "Conditional":
+        """Return the part with an alternative."""
+        return self._replace(otherwise=default)
+
+
+UNSET = Conditional(False, None)
+"""A part that only the chart's values can set."""
+
 
 class Loop(NamedTuple, Generic[T]):
     """A list that only Helm can expand: the actions that open its `range`, and an item template."""
@@ -58,6 +66,14 @@ class Loop(NamedTuple, Generic[T]):
 def items_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Any]) -> list[Any]:
     """Return one list item for each of `items`."""
     return [Loop(items.actions, compose(items.item))] if isinstance(items, Loop) else list(map(compose, items))
+
+
+def entries_of(mapping: Expression | None) -> dict[Any, Any]:
+    """Return the entries of one of Helm's mappings of strings, to be merged into another mapping."""
+    if mapping is None:
+        return {}
+    loop = Loop((f"range $name, $text := {mapping.text}",), Expression("toJson (toString $text)"))
+    return {Expression("toJson $name"): loop}
 
 
 def documents_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Iterable[str]]) -> Iterator[str]:
@@ -113,7 +129,7 @@ def _lines(value: Any) -> Iterator[str]:
     elif isinstance(value, Sequence) and not isinstance(value, str | Expression) and value:
         for item in value:
             if isinstance(item, Loop):
-                yield from (*item.lines(), *_item_lines(item.item), "{{- end }}")
+                yield from (*item.lines(), *_lines([item.item]), "{{- end }}")
             else:
                 yield from _conditional_lines(item, _item_lines) if isinstance(item, Conditional) else _item_lines(item)
     else:
@@ -123,6 +139,9 @@ def _lines(value: Any) -> Iterator[str]:
 def _entry_lines(head: str, item: Any) -> Iterator[str]:
     if isinstance(item, Conditional):
         yield from _conditional_lines(item, lambda chosen: _entry_lines(head, chosen))
+        return
+    if isinstance(item, Loop):
+        yield from (*item.lines(), *_entry_lines(head, item.item), "{{- end }}")
         return
     if isinstance(item, Commented):
         yield from _comment(item.comment)

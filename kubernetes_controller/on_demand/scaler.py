@@ -14,6 +14,7 @@ from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.informer import Index, Key
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.kept_objects import object_path, read_or_create
 from kubernetes_controller.namespace_keeper import list_in_all_namespaces
 from kubernetes_controller.on_demand.activator import CallRefused
 from kubernetes_controller.on_demand.activity import Activity
@@ -92,7 +93,8 @@ class Scaler:
         self._by_uid = Index[str, Deployment](lambda item: item.metadata.uid)
         self._sizes: dict[str, int] = {}
         """The contents of the ConfigMap."""
-        self._sizes_path = f"/api/v1/namespaces/{context.home}/configmaps/{SIZES}"
+        self._home = context.home
+        self._sizes_path = object_path("ConfigMap", context.home, SIZES)
         self._address_policies: list[WorkloadPolicyConfigEntry] = []
         reconciler = context.reconciler
         self._queue = reconciler.add("scaling the Deployment", self._step, after=[planner.synced.wait, self._prepare])
@@ -109,7 +111,7 @@ class Scaler:
         services = self._context.informers.services
         await services.synced.wait()
         is_in_use = any(map(is_on_demand, services))
-        with contextlib.suppress(KubernetesError):  # The manifests of earlier releases have no such ConfigMap.
+        with contextlib.suppress(KubernetesError):  # The ConfigMap exists only once it has been needed.
             is_in_use = is_in_use or bool((await self._api.get(self._sizes_path)).get("data"))
         try:
             if is_in_use:
@@ -122,7 +124,7 @@ class Scaler:
                 self._forget(key)
 
     async def _prepare(self) -> None:
-        data = (await self._api.get(self._sizes_path)).get("data") or {}
+        data = (await read_or_create(self._api, "ConfigMap", self._home, SIZES)).get("data") or {}
         self._sizes = {uid: int(text) if text.isdecimal() else 1 for uid, text in data.items()}
         await self._read_policies()
         recorded = (item.metadata.key for uid in self._sizes for item in self._by_uid.get(uid))
@@ -308,7 +310,9 @@ class Scaler:
 
     async def _record(self, uid: str, size: int) -> None:
         if size != self._sizes.get(uid, 0):
-            await self._api.merge(self._sizes_path, {"data": {uid: str(size) if size else None}})
+            stored = (await read_or_create(self._api, "ConfigMap", self._home, SIZES)).get("data") or {}
+            lost = {key: str(value) for key, value in self._sizes.items() if not stored}  # It has been deleted.
+            await self._api.merge(self._sizes_path, {"data": {**lost, uid: str(size) if size else None}})
             self._sizes[uid] = size
             if not size:
                 del self._sizes[uid]

@@ -10,10 +10,14 @@ from typing import Any, NamedTuple
 
 from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
+from kubernetes_controller.pods.login_hold import hold_new_method
 from model.errors import ACLDisabled
+from model.scrapes import METRICS_AGENT
 
 _DNS_POLICY = "lictor-dns"
 _DNS_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
+_METRICS_POLICY = "lictor-open-metrics"
+_METRICS_RULES = f'agent "{METRICS_AGENT}" {{ policy = "read" }}\n'
 _ANONYMOUS_TOKEN = "00000000-0000-0000-0000-000000000002"
 _FORMER_DESCRIPTION = "Service accounts of Kubernetes, kept by lictor's controller"
 """The auth method description written by older controllers, which did not distinguish Kubernetes clusters."""
@@ -31,11 +35,22 @@ class Reviewer(NamedTuple):
     url: str
     authority: str
     token: str
+    directory: Path | None = None
+    """Where that is mounted. Kubernetes writes another token there if its Secret is replaced."""
+
+    def reload(self) -> "Reviewer":
+        """Return the current credential; the earlier one while the Secret is empty."""
+        if self.directory is None:
+            return self
+        try:
+            return load_reviewer(self.directory, self.url)
+        except OSError:
+            return self
 
 
 def load_reviewer(directory: Path, url: str) -> Reviewer:
     """Load the credential of the account that may review tokens. Raises OSError."""
-    return Reviewer(url, (directory / "ca.crt").read_text(), (directory / "token").read_text().strip())
+    return Reviewer(url, (directory / "ca.crt").read_text(), (directory / "token").read_text().strip(), directory)
 
 
 async def is_acl_enabled(cluster: AsyncApiClient) -> bool:
@@ -69,6 +84,7 @@ async def allow_logins(
     }
     existing = await cluster.get(f"/v1/acl/auth-method/{name}")
     if existing is None:
+        await hold_new_method(cluster, name)
         await cluster.put("/v1/acl/auth-method", method)
     elif existing["Description"] != method["Description"] and not _is_former(existing, reviewer):
         raise ApiError(
@@ -81,7 +97,7 @@ async def allow_logins(
     for rule in await cluster.get("/v1/acl/binding-rules", authmethod=name) or ():
         if all(rule.get(key) == value for key, value in _FORMER_RULE.items()):
             await cluster.call("DELETE", f"/v1/acl/binding-rule/{rule['ID']}")
-    await _allow_anonymous_dns(cluster)
+    await _grant_anonymous(cluster, _DNS_POLICY, "What DNS may tell anybody", _DNS_RULES)  # Queries have no token.
 
 
 def discovery_rules(has_namespaces: bool) -> dict[str, Any]:
@@ -136,15 +152,22 @@ def _is_former(method: dict[str, Any], reviewer: Reviewer) -> bool:
     return bool(method["Description"] == _FORMER_DESCRIPTION and method["Config"].get("CACert") == reviewer.authority)
 
 
-async def _allow_anonymous_dns(cluster: AsyncApiClient) -> None:
-    """Allow anonymous DNS queries for nodes and services: they carry no token."""
-    policy = await cluster.get(f"/v1/acl/policy/name/{_DNS_POLICY}")
+async def open_metrics(cluster: AsyncApiClient, is_open: bool) -> None:
+    """Let anybody read the agents' metrics, as scrapes by annotations have no token; or end that. Raises ApiError."""
+    if is_open:
+        await _grant_anonymous(cluster, _METRICS_POLICY, "Prometheus scrapes without a token", _METRICS_RULES)
+    elif (policy := await cluster.get(f"/v1/acl/policy/name/{_METRICS_POLICY}")) is not None:
+        await cluster.call("DELETE", f"/v1/acl/policy/{policy['ID']}")
+
+
+async def _grant_anonymous(cluster: AsyncApiClient, name: str, description: str, rules: str) -> None:
+    """Give the anonymous token a policy. The rules of one that exists are the operator's."""
+    policy = await cluster.get(f"/v1/acl/policy/name/{name}")
     if policy is None:
-        body = {"Name": _DNS_POLICY, "Description": "What DNS may tell anybody", "Rules": _DNS_RULES}
-        policy = await cluster.put("/v1/acl/policy", body)
+        policy = await cluster.put("/v1/acl/policy", {"Name": name, "Description": description, "Rules": rules})
     anonymous: dict[str, Any] = await cluster.get(f"/v1/acl/token/{_ANONYMOUS_TOKEN}")
     policies = anonymous.get("Policies") or []
-    if not any(link["Name"] == _DNS_POLICY for link in policies):
+    if not any(link["Name"] == name for link in policies):
         kept_fields = ("Description", "Roles", "ServiceIdentities", "NodeIdentities")
         token = {key: anonymous[key] for key in kept_fields if key in anonymous}
         token["Policies"] = [*policies, {"ID": policy["ID"]}]

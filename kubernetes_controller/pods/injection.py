@@ -79,6 +79,9 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     """The settings that all Pods of a cluster share."""
 
     image: str
+    pull_policy: str = ""
+    pull_secrets: tuple[str, ...] = ()
+    """Secrets for pulling the image; each namespace needs its own."""
     servers: str
     """Comma-separated addresses or names of the servers."""
     http_port: int = 8501
@@ -103,6 +106,17 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     """The default requests and limits of a proxy."""
     limit_ranges: tuple[LimitRangeItem, ...] = ()
     """Those of the Pod's namespace, as far as they are known."""
+
+    @property
+    def image_fields(self) -> dict[str, str]:
+        """The fields of a container that runs the image."""
+        return {"image": self.image, **({"imagePullPolicy": self.pull_policy} if self.pull_policy else {})}
+
+    def add_pull_secrets(self, spec: dict[str, Any]) -> None:
+        """Let a Pod pull the image, beside its own ones."""
+        own = spec.get("imagePullSecrets") or []
+        if missing := [{"name": name} for name in self.pull_secrets if {"name": name} not in own]:
+            spec["imagePullSecrets"] = [*own, *missing]
 
     @property
     def replacement(self) -> Replacement:
@@ -187,6 +201,7 @@ def inject(
         _delay_shutdown(containers, settings.drain, spec.get("terminationGracePeriodSeconds", DEFAULT_GRACE_PERIOD))
     own_volumes = volumes(EXTENDED_TOKEN_LIFETIME if settings.shared else TOKEN_LIFETIME)
     spec["volumes"] = [*(spec.get("volumes") or ()), *own_volumes, *([_GRPC_VOLUME] if settings.is_grpc else ())]
+    injection.add_pull_secrets(spec)
     add_resources(spec, pod.get("spec") or {}, injection.resources, settings.resources, injection.limit_ranges)
     return injected
 
@@ -224,7 +239,7 @@ def _wait_container(settings: PodSettings, injection: Injection) -> dict[str, An
     """
     return {
         "name": WAIT,
-        "image": injection.image,
+        **injection.image_fields,
         "command": ["lictor"],
         "args": ["kubernetes", "await-proxy", f"-number={len(settings.additional_services)}"],
         "securityContext": _UNPRIVILEGED,
@@ -266,7 +281,7 @@ def _login_container(injection: Injection, name: str, arguments: Sequence[str]) 
     }
     return {
         "name": name,
-        "image": injection.image,
+        **injection.image_fields,
         "command": ["lictor"],
         "args": ["kubernetes", *arguments, *login],
         "env": [_field_variable(*item) for item in fields.items()],
@@ -301,7 +316,7 @@ def _redirect_container(settings: PodSettings, injection: Injection, probes: Pro
         return {**_wait_container(settings, injection), "name": WAIT_FOR_REDIRECTION, "args": arguments}
     return {
         "name": REDIRECTION,
-        "image": injection.image,
+        **injection.image_fields,
         "command": ["lictor"],
         "args": [
             "connect",

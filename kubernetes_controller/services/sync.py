@@ -41,6 +41,7 @@ class ServiceSync:
         self._keeper = keeper
         self.synced = asyncio.Event()
         """Set once all Services and Pods have been tried."""
+        self._is_compared = False
         self.pods = PodSync(context, keeper, identities)
         self.mesh_services = self.pods.mesh_services
         self.backends = Backends(context.home, self.mesh_services)
@@ -204,6 +205,13 @@ class ServiceSync:
         if await self._identities.has_lost_grants() or self._comparisons % COMPARISONS_PER_CLEANUP == 0:
             await self._clean_up()
         self._comparisons += 1
+        if not self._is_compared:
+            await self._wait_until_idle()
+            self._is_compared = True
+
+    def is_compared(self) -> bool:
+        """Return whether the catalog has been made equal to Kubernetes once."""
+        return self._is_compared
 
     async def _clean_up(self) -> None:
         await self.pods.policies.revoke_unused()  # First: a name must not be freed while a policy has it.

@@ -1,11 +1,13 @@
-"""What ends trust: expiry, the revocation of the mesh's earlier roots, and the deletion of peerings."""
+"""The life of trust: its export, expiry, the revocation of the mesh's earlier roots, and the deletion of peerings."""
 
+import base64
 from enum import StrEnum
 from typing import Annotated
 
-from model.codec.wire import HIDDEN, Duration, Name, Wire
+from model.codec.wire import HIDDEN, Duration, Name, Wire, pack, unpack
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta
+from model.structs.connect import CAConfiguration, CAConsulProviderState, CARoot
 
 DAY = 86400.0
 NOTICE = 30 * DAY
@@ -96,3 +98,31 @@ class IndexedPeeringDeletions(Meta, frozen=True):
     """Reply of `Peering.ListDeletions`: the deleted peerings whose peers have not been told yet."""
 
     names: list[str] | None = None
+
+
+class TrustExport(Wire, frozen=True):
+    """All that a new cluster needs to continue a mesh: its trust domain, roots, signing keys and revocations."""
+
+    config: CAConfiguration | None = None
+    roots: list[CARoot] | None = None
+    signing_state: CAConsulProviderState | None = None
+    metadata: dict[str, str] | None = None
+
+
+class IndexedTrustExport(Meta, frozen=True):
+    """Reply of `ConnectCA.ExportTrust`: `encode_trust`'s text, or "" while there is no root."""
+
+    text: str = ""
+
+
+def encode_trust(trust: TrustExport) -> str:
+    """Return an export as one line."""
+    return base64.b64encode(pack(trust)).decode()
+
+
+def decode_trust(text: str) -> TrustExport:
+    """Reverse `encode_trust`. Raises ValueError."""
+    trust = unpack(TrustExport, base64.b64decode(text.strip(), validate=True))
+    if trust.config is None or not trust.config.cluster_id or sum(root.active for root in trust.roots or ()) != 1:
+        raise ValueError("it lacks the trust domain or the active root")
+    return trust

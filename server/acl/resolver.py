@@ -20,6 +20,7 @@ from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken
 from server.acl.settings import AclSettings
 from server.acl.token_authorizer import TokenAuthorizer
 from server.state.acl import Acl, is_expired
+from server.state.login_holds import is_held
 
 if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
     from server.state.store import Store
@@ -139,8 +140,10 @@ class Resolver:
         return token
 
     def is_valid(self, token: ACLToken) -> bool:
-        """Return whether a stored token still works: it has not expired, and its namespace is not being deleted."""
-        return not is_expired(token, self._now()) and self._acl().is_active(token.namespace)
+        """Return whether a stored token works: it is not expired or on hold, nor is its namespace being deleted."""
+        if is_expired(token, self._now()) or is_held(self._store(), token):
+            return False
+        return self._acl().is_active(token.namespace)
 
     def authorizer(self, secret: str) -> TokenAuthorizer:
         """Return the authorizer of a secret. Raises RpcError when no token has it, or the token has expired."""

@@ -30,7 +30,8 @@ from model.kinds import ServiceKind
 from model.names import NodeName
 from model.namespaces import is_valid_name, stored
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
-from model.structs.trust import Expiry
+from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from model.structs.trust import Expiry, TrustExport
 from server.certificate_authority import roots
 from server.certificate_authority.builtin import NOT_INITIALIZED, ApplyCommand, BuiltinProvider
 from server.certificate_authority.limits import SigningLimits
@@ -71,6 +72,7 @@ class CertificateAuthority:
         initial_provider: str = BUILTIN,
         initial_config: Mapping[str, Any] = MappingProxyType({}),
         alt_domain: str = "",
+        initial_trust: TrustExport | None = None,
     ) -> None:
         self._datacenter = datacenter
         self._primary = primary or datacenter
@@ -79,6 +81,7 @@ class CertificateAuthority:
         self._apply = apply
         self._uuid = uuid
         self.initial_provider = initial_provider
+        self._initial_trust = initial_trust
         self.initial_config = initial_config
         """The agent's settings, for a cluster without a CA."""
         self.changes = asyncio.Lock()
@@ -202,6 +205,8 @@ class CertificateAuthority:
 
     async def _ensure_config(self) -> CAConfiguration:
         """Return the configuration; while there is no root, the agent's settings replace it."""
+        if self._initial_trust is not None and self._state().active_root() is None:
+            await self._import_trust(self._initial_trust)
         config = self._state().config
         if config is None or self._state().active_root() is None:
             cluster_id = self.initial_config.get("ClusterID") or self.initial_config.get("cluster_id")
@@ -210,6 +215,20 @@ class CertificateAuthority:
                 await self._change(CARequest(op="set-config", config=initial))
             return initial
         return _with_supported_provider(config)
+
+    async def _import_trust(self, trust: TrustExport) -> None:
+        """Continue the mesh of an export. The roots come last, so that the next leader repeats what is interrupted."""
+        for key, value in (trust.metadata or {}).items():
+            entry = SystemMetadataEntry(key=key, value=value)
+            await self._apply(CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+        if trust.signing_state is not None:
+            await self._change(CARequest(op="set-provider-state", provider_state=trust.signing_state))
+        _, index = self._state().list_roots()
+        if not await self._change(
+            CARequest(op="set-roots-config", index=index, roots=trust.roots, config=trust.config)
+        ):
+            raise RpcError("the roots were changed at the same time")
+        log.info("continuing the mesh of connect.initial_trust_file: trust_domain=%s", self.trust_domain)
 
     async def _ensure_root(self, config: CAConfiguration, provider: Provider) -> None:
         """Ensure that a root is active, and that its intermediate certificate, if it has one, is renewed in time."""

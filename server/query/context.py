@@ -97,6 +97,10 @@ class Raft(Protocol):
         """Transfer leadership to another voter: `target`, or the one with the longest log."""
 
     @property
+    def id(self) -> str:
+        """This server's ID."""
+
+    @property
     def is_leader(self) -> bool:
         """Whether this server leads, as far as it knows."""
 

@@ -1,12 +1,15 @@
-"""`connect.ca_provider` and `ca_config`: the settings of the CA, with the API's names."""
+"""`connect.ca_provider`, `ca_config` and `initial_trust_file`: the settings of the CA, with the API's names."""
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from agent.config.schema import to_scalar, to_stanza
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader
 from model.errors import RpcError
+from model.go.errors import go_text
+from model.structs.trust import TrustExport, decode_trust
 
 PROVIDERS = ("consul", "vault")
 
@@ -64,3 +67,16 @@ def hide_secrets(settings: dict[str, Any]) -> dict[str, Any]:
     from server.certificate_authority.vault.secrets import redact  # Only needed when the settings are requested.
 
     return redact(settings)
+
+
+def read_initial_trust(connect: SettingsReader) -> TrustExport | None:
+    """Return the mesh that a new cluster continues, if any. Raises ConfigError."""
+    path = connect.string("initial_trust_file", "")
+    if not path:
+        return None
+    try:
+        return decode_trust(Path(path).read_text())
+    except OSError as error:
+        raise ConfigError(f"connect.initial_trust_file: {go_text(error)}") from None
+    except ValueError as error:
+        raise ConfigError(f"connect.initial_trust_file: {path} is not an export of the CA: {error}") from None

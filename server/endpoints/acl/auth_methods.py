@@ -45,8 +45,9 @@ from server.endpoints.acl.validation import (
 )
 from server.query.context import Context
 from server.query.registry import read, write
-from server.query.writes import propose, serialize_writes
+from server.query.writes import propose, serialize_writes, write_metadata
 from server.state.acl import check_uuid
+from server.state.login_holds import hold_key
 
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}", re.ASCII)
 _STUB_FIELDS = ACLAuthMethodListStub.__struct_fields__
@@ -137,6 +138,8 @@ async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> b
         return False
     request = ACLAuthMethodBatchDeleteRequest(auth_method_names=[existing.name], namespace=namespace)
     await propose(context, CommandType.ACL_AUTH_METHOD_DELETE, request)
+    if not namespace:  # No controller may be left to end a hold on a later method of this name.
+        await write_metadata(context, hold_key(existing.name), "")
     return True
 
 

@@ -43,6 +43,7 @@ from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import propose
 from server.state.acl import Acl
+from server.state.login_holds import find_hold
 
 log = logging.getLogger("lictor.acl")
 
@@ -137,6 +138,8 @@ def _find_method(context: Context, name: str, named_namespace: str) -> ACLAuthMe
     method, _ = context.fsm.store.acl.method(name, namespace=_login_namespace(context, named_namespace))
     if method is None:
         raise AuthMethodNotFound.with_text(f"{AuthMethodNotFound.TEXT} {go_quote(name)} not found")
+    if not method.namespace and find_hold(context.fsm.store, method.name):
+        raise RpcError(f"the auth method {go_quote(name)} is on hold until its controller has repaired the state")
     return method
 
 

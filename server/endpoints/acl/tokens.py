@@ -58,6 +58,7 @@ from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import confirm_leadership, propose
 from server.state.acl import WRONG_RESET_INDEX, check_uuid, is_expired, method_key
+from server.state.login_holds import is_held
 
 log = logging.getLogger("lictor.acl")
 
@@ -82,6 +83,8 @@ def read_token(context: Context, args: ACLTokenGetRequest, watch: Watch | None) 
         redacted = not authz.allowed("acl", "write")
     if watch is not None:
         watch.track(topics.rights_in(namespace))
+        if token is not None and is_held(context.fsm.store, token):
+            watch.track(topics.METADATA)
     reply = ACLTokenResponse()
     if token is not None and context.acl.is_valid(token):
         token = _redact(token) if redacted else token

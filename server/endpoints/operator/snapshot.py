@@ -41,7 +41,7 @@ from server.query.context import Context
 from server.raft.errors import NewerData, RaftError
 from server.raft.hashicorp.snapshot_records import translate_records
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
-from server.state import stash
+from server.state import login_holds, stash
 from server.state.feature_gates import compose_defaults
 from server.state.store import Store
 
@@ -206,10 +206,12 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
     caller = context.fsm.store.acl.token_by_secret(request.token) if request.keep_token or membership else None
     is_secondary = context.primary_datacenter != context.datacenter
     keys, management_secret = capture_keys(context.fsm.store, is_secondary), context.management_secret
+    hold_keys, hold_id = login_holds.list_keys(context.fsm.store), context.uuid()
 
     def adapt(store: Store, meta: ArchiveMeta) -> bool:
         has_kept_keys = keep_keys(store, keys)
-        return keep_access(store, meta, caller, membership, management_secret) or has_kept_keys
+        has_holds = login_holds.hold_all(store, hold_keys, hold_id)
+        return keep_access(store, meta, caller, membership, management_secret) or has_kept_keys or has_holds
 
     index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash, adapt)
     if has_namespaces and not context.fsm.store.namespaces.enabled:

@@ -1,4 +1,4 @@
-"""Status: the leader and the members of Raft."""
+"""Status: the leader, the members of Raft, and whether this server does its part."""
 
 import contextlib
 
@@ -14,6 +14,9 @@ from server.query.reads import can_serve_reads
 from server.query.registry import local
 from server.query.writes import confirm_leadership
 from server.raft.errors import RaftError
+
+MAX_READY_STALENESS = 5.0
+"""Seconds by which the state of a ready server may be older than the leader's."""
 
 
 @local("Status.Ping")
@@ -37,6 +40,30 @@ async def leader(context: Context, args: DCSpecificRequest) -> str:
 async def peers(context: Context, args: DCSpecificRequest) -> list[str]:
     """Return the `ip:port` of all members."""
     return [server.address for server in context.raft.servers]
+
+
+@local("Status.Readiness")
+async def readiness(context: Context, args: Empty) -> str:
+    """Return why the cluster cannot count on this server, so that no other one may be stopped; "" if it can."""
+    raft = context.raft
+    own = next((server for server in raft.servers if server.id == raft.id), None)
+    if raft.leader is None:
+        return NoLeader.TEXT
+    if own is None:
+        return "the leader has not added this server yet"
+    if raft.staleness > MAX_READY_STALENESS or not context.acl.ready:
+        return "this server has not caught up with the leader"
+    if not own.voter and not _may_be_standby(context):
+        return "this server does not vote yet"
+    return ""
+
+
+def _may_be_standby(context: Context) -> bool:
+    """Return whether autopilot may leave this server without a vote for good."""
+    config = context.fsm.store.autopilot.config
+    if config is not None and (config.redundancy_zone_tag or config.upgrade_version_tag):
+        return True
+    return any(member.read_replica for member in context.server_members() if member.id == context.raft.id)
 
 
 def local_raft_stats(context: Context) -> RaftStats:

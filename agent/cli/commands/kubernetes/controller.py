@@ -1,19 +1,17 @@
-"""`kubernetes`: prints manifests, injects proxies offline, and runs the processes in the cluster."""
+"""`kubernetes`: prints manifests, injects proxies offline, and runs the controller."""
 
-import asyncio
-import json
 import logging
-import os
 import sys
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
+
+import msgspec
 
 from agent.cli.client import list_servers
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, limit_arguments
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
-from eventloop.launcher import COMMAND_LINE, compose_command
 from eventloop.tasks import run_until_signal
 from http_client.api.protocol import ApiConfig
 from mesh import naming
@@ -56,7 +54,7 @@ def chart(flags: Flags) -> int:
 
 
 def _create_injection(flags: Flags, ca: str) -> Any:
-    from kubernetes_controller.manifests.values import PROXIES
+    from kubernetes_controller.manifests.values import PROXIES, PULL_POLICIES
     from kubernetes_controller.other_meshes.switches import MESHES
     from kubernetes_controller.pods.annotations import Defaults
     from kubernetes_controller.pods.injection import Injection
@@ -65,6 +63,8 @@ def _create_injection(flags: Flags, ca: str) -> Any:
     values = flags.values
     if flags["proxies"] not in PROXIES:
         raise CommandError(f"-proxies: must be one of {', '.join(PROXIES)}, not {flags['proxies']!r}")
+    if flags["image-pull-policy"] not in ("", *PULL_POLICIES):
+        raise CommandError(f"-image-pull-policy: must be one of {', '.join(PULL_POLICIES)}")
     if unknown := [mesh for mesh in flags["replace"] if mesh not in MESHES]:
         raise CommandError(f"-replace: must be {' or '.join(MESHES)}, not {unknown[0]!r}")
     try:
@@ -79,6 +79,8 @@ def _create_injection(flags: Flags, ca: str) -> Any:
     )
     return Injection(
         image=flags["image"],
+        pull_policy=flags["image-pull-policy"],
+        pull_secrets=tuple(flags["image-pull-secret"]),
         servers=flags["servers"],
         http_port=flags["http-port"],
         grpc_port=flags["grpc-port"],
@@ -137,12 +139,16 @@ def controller(flags: Flags) -> int:
     from kubernetes_controller.manifests.values import mirroring_problem
     from kubernetes_controller.namespaces import Mirroring
     from kubernetes_controller.pods.access_control import load_reviewer
-    from kubernetes_controller.settings import ControllerSettings, Options
+    from kubernetes_controller.settings import ControllerSettings, GatewayPods, Options
 
     limit_arguments(flags)
     prefix, destination = flags["mirror-prefix"], flags["destination-namespace"]
     if problem := mirroring_problem(prefix, destination):
         return fail(f"Error: {problem}")
+    try:
+        gateway_pods = msgspec.json.decode(flags["gateway-pods"] or "{}", type=GatewayPods)
+    except msgspec.DecodeError as error:
+        return fail(f"Error: -gateway-pods: {error}")
     configure_logging(flags["log-level"], flags["log-json"])
     ca = _read_file(flags["ca-file"]) if flags["ca-file"] else ""
     token = _read_file(flags["token-file"]).strip() if flags["token-file"] else ""
@@ -168,6 +174,9 @@ def controller(flags: Flags) -> int:
         account_identities=flags["account-identities"],
         show_in=flags["show-in"],
         gateways=flags["gateways"],
+        gateway_pods=gateway_pods,
+        own_servers=flags["own-servers"],
+        open_metrics=flags["server-metrics"],
         peering=flags["peering"],
     )
     config = ApiConfig(
@@ -186,52 +195,3 @@ async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None
     from kubernetes_controller.controller import SERVER_TIMEOUT, run_controller
 
     await run_controller(KubernetesApi(access), AsyncApiClient(config, SERVER_TIMEOUT), settings)
-
-
-def server(flags: Flags) -> int:
-    """Replace this process with a server agent, in a Pod of the StatefulSet."""
-    from kubernetes_controller import server_settings
-    from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-    from kubernetes_controller.client.kubeconfig import AccessError, find_access
-    from kubernetes_controller.manifests.values import SECRET
-    from kubernetes_controller.secrets import CA, ensure_secret
-
-    environment = [os.environ.get(name, "") for name in ("POD_NAME", "POD_NAMESPACE", "POD_IP")]
-    if not all(environment):
-        return fail(
-            "POD_NAME, POD_NAMESPACE and POD_IP must be set: this command is meant to be run by lictor's manifests"
-        )
-    pod = server_settings.ServerPod(*environment)
-
-    async def fetch_secrets() -> dict[str, str]:
-        api = KubernetesApi(find_access(flags["kubeconfig"]))
-        try:
-            return await ensure_secret(
-                api, pod.namespace, SECRET, server_settings.generate_secrets, server_settings.TOKEN
-            )
-        finally:
-            await api.close()
-
-    try:
-        secret_values = asyncio.run(fetch_secrets())
-    except (AccessError, KubernetesError) as error:
-        return fail(f"Error: cannot read the Secret {SECRET}: {error}")
-    directory = Path(flags["config-dir"])
-    pair = server_settings.create_server_certificate(secret_values, pod, flags["datacenter"])
-    settings = server_settings.agent_config(
-        secret_values, pod, flags["expect"], flags["datacenter"], str(directory), flags["data-dir"]
-    )
-    files = {
-        "ca.pem": secret_values[CA],
-        "server.pem": pair.certificate,
-        "server-key.pem": pair.key,
-        "server.json": json.dumps(settings),
-    }
-    write_files({directory / name: text.encode() for name, text in files.items()}, 0o600)
-    return _exec_lictor(["agent", "-config-file", str(directory / "server.json"), *flags.arguments])
-
-
-def _exec_lictor(words: list[str]) -> NoReturn:
-    """Replace this process with another lictor command."""
-    command = compose_command(COMMAND_LINE, *words)
-    os.execv(command[0], command)

@@ -89,7 +89,16 @@ _REPLACE = F(
     "list",
     names="|istio|linkerd|",
 )
-_IMAGE = F("image", "Container image of lictor.", default="lictor")
+_IMAGE = (
+    F("image", "Container image of lictor.", default="lictor"),
+    F("image-pull-policy", "When nodes pull the image.", names="|Always|IfNotPresent|Never|"),
+    F("image-pull-secret", "Secret for pulling the image, in the namespace of each Pod that runs it.", "list"),
+)
+_NAMESPACE = F("namespace", "Namespace of the installation.", default="lictor")
+_SERVER_METRICS = F(
+    "server-metrics", "Let Prometheus read the servers' metrics without a token, on port 8504.", "bool", False
+)
+_SERVER_CONFIG = F("config-dir", "Directory for keys and configuration.", default="/tmp", names="file")
 
 GROUPS = {
     "kubernetes": (
@@ -109,13 +118,15 @@ COMMANDS: dict[str, Command] = {
         "manifests",
         "Prints the manifests of an installation",
         (
+            F("api-gateway-replicas", "Number of Pods of each Gateway and IngressClass.", "count", 2),
             F("api-url", "Address at which servers outside the cluster reach the API server, to verify Pods."),
             _METHOD,
+            F("backup-interval", "Time between two snapshots, such as 1h, which are kept on a volume of their own."),
             F("controllers", "Number of controllers.", "count", 2),
             F("datacenter", "Name of the datacenter.", default="dc1"),
             F("gateway-replicas", "Number of Pods of each mesh, ingress and terminating gateway.", "count", 1),
             _GATEWAYS,
-            _IMAGE,
+            *_IMAGE,
             F("ingress-gateway", "Name of an ingress gateway to run.", "list"),
             F("ingress-port", "Port of the ingress gateways' Services. By default, 8080 and 8443.", "list"),
             F("ingress-service", "Type of the ingress gateways' Services.", default="ClusterIP", names=_SERVICE_TYPES),
@@ -132,7 +143,8 @@ COMMANDS: dict[str, Command] = {
                 names=_SERVICE_TYPES,
             ),
             _METRICS,
-            F("namespace", "Namespace of the installation.", default="lictor"),
+            _NAMESPACE,
+            F("network-policies", "Add NetworkPolicies for the namespace of the installation.", "bool", False),
             F("node-apparmor", "Let AppArmor confine the DaemonSets. false needs Kubernetes 1.30.", "bool", True),
             F("node-selinux-type", "SELinux type of the DaemonSets' containers, such as spc_t."),
             _PEERING,
@@ -141,6 +153,7 @@ COMMANDS: dict[str, Command] = {
             _PROXY_RESOURCE,
             _REPLACE,
             F("server-address", "Address of a server outside the cluster, with -servers=0.", "list"),
+            _SERVER_METRICS,
             F("servers", "Number of servers in the cluster, each on its own node; 0: none.", "count", 3),
             _SHOW,
             F("storage", "Size of each server's disk.", default="10Gi"),
@@ -154,10 +167,11 @@ COMMANDS: dict[str, Command] = {
         ),
         about="""
 Prints all objects of an installation: read it, store it in Git, or pipe it into kubectl. It contains no
-secrets; the first server creates them in the cluster. To remove the installation, delete the same manifests.
+secrets; the first server creates them in the cluster. The second command uninstalls lictor, and keeps its data. Without
+the selector it would delete the namespace and the definitions, and with them all volumes, keys and documents.
 
     $ lictor kubernetes manifests | kubectl apply -f -
-    $ lictor kubernetes manifests | kubectl delete --ignore-not-found -f -
+    $ lictor kubernetes manifests | kubectl delete --ignore-not-found -l '!lictor.io/keep' -f -
 """,
     ),
     "kubernetes chart": Command(
@@ -172,13 +186,34 @@ The chart contains the manifests of `lictor kubernetes manifests`. Its values ar
     $ helm install lictor ./lictor-chart --namespace lictor --create-namespace --set server.replicas=1
 """,
     ),
+    "kubernetes purge": Command(
+        ".leftovers",
+        "purge",
+        "Deletes the volumes, keys and documents that an uninstalled lictor has left",
+        (_KUBECONFIG, _NAMESPACE, F("yes", "Do not ask for confirmation.", "bool", False)),
+        about="""
+Uninstalling keeps the volumes of servers and backups, the Secrets with the keys, and lictor's resource definitions with
+the documents of all namespaces, so that a new installation continues with them. This command lists them, and deletes
+them once you confirm.
+""",
+    ),
+    "kubernetes protect": Command(
+        ".leftovers",
+        "protect",
+        "Keeps an upgrade from deleting the Secrets of 0.8 or earlier",
+        (_KUBECONFIG, _NAMESPACE),
+        about="""
+Those releases had the Secrets in their manifests, and later ones do not. This command annotates them, so that Helm,
+Argo CD and Flux leave them alone. The chart runs it as a hook; run it yourself before any other upgrade that prunes.
+""",
+    ),
     "kubernetes inject": Command(
         ".controller",
         "inject",
         "Adds proxies to the Pods in manifests, as the webhook does",
         (
             F("f", "File with manifests, or - for standard input.", "list", names="file"),
-            _IMAGE,
+            *_IMAGE,
             *_SERVERS,
             _CA,
             _LOGIN,
@@ -205,20 +240,32 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
                 "Address at which the servers reach the API server. By default, the one that this command uses.",
             ),
             _CA,
+            F(
+                "gateway-pods",
+                "JSON object for the Pods of Gateways and IngressClasses, with any of replicas, resources, "
+                "nodeSelector, tolerations and priorityClassName.",
+            ),
             _GATEWAYS,
             F("inject-all", "Add a proxy to every Pod unless its annotation disables it.", "bool", False),
-            _IMAGE,
+            *_IMAGE,
             _KUBECONFIG,
             F("log-json", "Log as JSON.", "bool", False),
             _LOG_LEVEL,
             _METRICS,
             F("namespace", "Namespace of the controller's own objects. By default, that of its Pod."),
+            F(
+                "own-servers",
+                "The servers belong to this installation: keep a copy of their mesh's CA in a Secret.",
+                "bool",
+                False,
+            ),
             _PEERING,
             F("port", "Port of the webhook.", "count", 8443),
             _NODE_REDIRECT,
             _PROXIES,
             _PROXY_RESOURCE,
             _REPLACE,
+            _SERVER_METRICS,
             *_SERVERS,
             _SHOW,
             F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
@@ -236,21 +283,31 @@ The manifests run this command. If several controllers run, all serve the webhoo
 """,
     ),
     "kubernetes server": Command(
-        ".controller",
-        "server",
+        ".server_pod",
+        "start",
         "Runs a server of the cluster in a Pod",
         (
-            F("config-dir", "Directory for keys and configuration.", default="/tmp", names="file"),
+            _SERVER_CONFIG,
             F("data-dir", "Directory for data.", default="/data", names="file"),
             F("datacenter", "Name of the datacenter.", default="dc1"),
-            F("expect", "Number of servers.", "count", 3),
+            F("expect", "Number of servers; 0: the replicas of the StatefulSet.", "count", 0),
             _KUBECONFIG,
         ),
         arguments="[flags of lictor agent]",
         child=True,
         about="""
 The manifests run this command. The first server creates the certificate authority for TLS, the gossip key and the first
-token, and stores them in a Secret.
+token, and stores them in a Secret. Each server has a copy on its volume, from which it restores a deleted Secret.
+""",
+    ),
+    "kubernetes stop-server": Command(
+        ".server_pod",
+        "stop",
+        "Waits until the server in this Pod may be stopped",
+        (_SERVER_CONFIG, _KUBECONFIG),
+        about="""
+The manifests run this command before a server stops. If the StatefulSet has fewer replicas now, it takes the surplus
+servers out of the cluster, so that the others keep their quorum.
 """,
     ),
     "kubernetes proxy": Command(

@@ -30,6 +30,7 @@ from model.structs.acl import (
     ACLOIDCToken,
     ACLToken,
 )
+from model.structs.login_holds import LoginHold, LoginHoldQuery, LoginHoldRequest
 
 NO_METHOD = {404: "There is no such auth method."}
 NO_RULE = {404: "There is no such binding rule."}
@@ -185,3 +186,23 @@ async def logout(request: ApiRequest) -> Any:
         raise HttpError(401, "Supplied token does not exist")
     args = ACLLogoutRequest(datacenter=request.datacenter)
     return await request.call("ACL.Logout", args)
+
+
+@acl_route("GET", "/v1/acl/login-hold/", Operation("{name}", query=READ, answer=LoginHold), prefix=True)
+async def read_login_hold(request: ApiRequest) -> Any:
+    """The hold on an auth method of `default`. While it has an `ID`, the method's logins and tokens are refused."""
+    options = read_options(request)
+    options.pop("namespace", None)
+    args = LoginHoldQuery(auth_method=request.require_rest("auth method name"), **options)
+    reply = await request.call("ACL.LoginHoldRead", args)
+    return read_response(request, reply.hold, reply)
+
+
+@acl_route(
+    "PUT", "/v1/acl/login-hold/", Operation("{name}", query=(DC,), body=LoginHoldRequest, answer=bool), prefix=True
+)
+async def set_login_hold(request: ApiRequest) -> Any:
+    """Replace the hold `PreviousID` with `ID`; either may be empty. From then on, each restore begins a new hold."""
+    name, args = request.require_rest("auth method name"), await request.body(LoginHoldRequest)
+    args = msgspec.structs.replace(args, auth_method=name, datacenter=request.datacenter)
+    return await request.call("ACL.LoginHoldSet", args)

@@ -15,6 +15,7 @@ from model.errors import PermissionDenied
 from model.go.booleans import parse_boolean
 from model.go.json import encode_json
 from model.kinds import ServiceKind
+from model.structs.base import Empty
 from model.structs.catalog import (
     CheckServiceNode,
     GatewayService,
@@ -71,6 +72,20 @@ async def leader(request: ApiRequest) -> Any:
 async def peers(request: ApiRequest) -> Any:
     """The addresses of all servers in Raft."""
     return await request.call("Status.Peers", DCSpecificRequest(**request.query_options()))
+
+
+@route(
+    "GET",
+    "/v1/status/ready",
+    Operation(answer=bool, statuses={503: "This agent is no server, or the cluster cannot count on it yet."}),
+)
+async def ready(request: ApiRequest) -> bool:
+    """Whether this server votes and has caught up with a leader, so that another one may be stopped."""
+    if not request.agent.config.server:
+        raise HttpError(503, "this agent is not a server")
+    if reason := await request.call("Status.Readiness", Empty()):
+        raise HttpError(503, reason)
+    return True
 
 
 @route("PUT", "/v1/catalog/register", Operation(body=RegisterRequest, answer=bool))

@@ -1,10 +1,10 @@
-"""/v1/connect/ca: replaces the mesh's root, and revokes the earlier ones."""
+"""/v1/connect/ca: replaces the mesh's root, revokes the earlier ones, and exports the keys."""
 
 from typing import Any
 
 import msgspec
 
-from agent.http.descriptions import ASK, WRITE, Operation
+from agent.http.descriptions import ASK, READ, WRITE, Operation
 from agent.http.routing import ApiRequest, HttpError, route
 from model.errors import InvalidRevocationWait, RootNotGenerated
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -36,3 +36,10 @@ async def _call(request: ApiRequest, method: str) -> Any:
 async def revocation(request: ApiRequest) -> Any:
     """How far the latest revocation has come."""
     return await request.call("ConnectCA.RevocationStatus", DCSpecificRequest(datacenter=request.datacenter))
+
+
+@route("GET", "/v1/connect/ca/export", Operation(query=READ, answer=str))
+async def export(request: ApiRequest) -> Any:
+    """The mesh's trust domain, roots and private keys, for `connect.initial_trust_file`; empty while it has no root."""
+    reply = await request.call("ConnectCA.ExportTrust", DCSpecificRequest(**request.query_options()))
+    return request.json(reply.text, reply)

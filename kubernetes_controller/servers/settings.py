@@ -12,7 +12,10 @@ from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 
 GOSSIP, TOKEN = "gossip", "token"
-"""Keys of the Secret that all servers share, besides those of the CA."""
+KEYS = (CA, CA_KEY, GOSSIP, TOKEN)
+"""The keys of the Secret that all servers share."""
+CONFIG_FILE, AUTHORITY_FILE, TRUST_FILE = "server.json", "ca.pem", "trust.txt"
+"""Files in the configuration's directory."""
 
 
 def generate_secrets() -> dict[str, str]:
@@ -33,6 +36,24 @@ class ServerPod(NamedTuple):
     namespace: str
     address: str
 
+    @property
+    def stateful_set(self) -> str:
+        """The name of its StatefulSet."""
+        return self.name.rpartition("-")[0]
+
+    @property
+    def stateful_set_path(self) -> str:
+        """The path of that in Kubernetes' API."""
+        return f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.stateful_set}"
+
+    def list_names(self, replicas: int) -> list[str]:
+        """Return the names of the Pods that its StatefulSet has with a number of replicas."""
+        return [f"{self.stateful_set}-{number}" for number in range(replicas)]
+
+    def host_of(self, name: str) -> str:
+        """Return the name in DNS of another Pod."""
+        return f"{name}.{HEADLESS_SERVICE}.{self.namespace}.svc"
+
 
 def create_server_certificate(secrets: dict[str, str], pod: ServerPod, datacenter: str) -> CertificateAndKey:
     """Issue a server's certificate for all names at which it is reached; reissued at each start."""
@@ -42,13 +63,10 @@ def create_server_certificate(secrets: dict[str, str], pod: ServerPod, datacente
 
 
 def agent_config(
-    secrets: dict[str, str], pod: ServerPod, expect: int, datacenter: str, directory: str, data: str
+    secrets: dict[str, str], pod: ServerPod, expect: int, datacenter: str, directory: str, data: str, has_trust: bool
 ) -> dict[str, Any]:
-    """Return the agent's configuration; its certificate is in the directory as `ca.pem`, `server.pem` and
-    `server-key.pem`.
-    """
-    stem = pod.name.rpartition("-")[0]
-    peers = (f"{stem}-{number}" for number in range(expect))
+    """Return the agent's configuration; its certificate is in the directory as `server.pem` and `server-key.pem`."""
+    trust = {"initial_trust_file": f"{directory}/{TRUST_FILE}"} if has_trust else {}
     return {
         "server": True,
         "bootstrap_expect": expect,
@@ -60,12 +78,12 @@ def agent_config(
         # Plain HTTP is only for `kubectl exec` and `kubectl port-forward`.
         "addresses": {"http": "127.0.0.1"},
         "ports": {"http": 8500, "https": DATA_PORT, "grpc": -1, "grpc_tls": XDS_PORT, "dns": 8600},
-        "retry_join": [f"{peer}.{HEADLESS_SERVICE}.{pod.namespace}.svc" for peer in peers if peer != pod.name],
+        "retry_join": [pod.host_of(name) for name in pod.list_names(expect) if name != pod.name],
         "retry_interval": "2s",
         "encrypt": secrets[GOSSIP],
         "tls": {
             "defaults": {
-                "ca_file": f"{directory}/ca.pem",
+                "ca_file": f"{directory}/{AUTHORITY_FILE}",
                 "cert_file": f"{directory}/server.pem",
                 "key_file": f"{directory}/server-key.pem",
                 "verify_outgoing": True,
@@ -79,6 +97,6 @@ def agent_config(
         },
         # This is how agents on other hosts get their certificates.
         "auto_encrypt": {"allow_tls": True},
-        "connect": {"enabled": True},
+        "connect": {"enabled": True, **trust},
         "ui_config": {"enabled": True},
     }
