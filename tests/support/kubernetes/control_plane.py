@@ -59,6 +59,8 @@ class ControlPlane:
     """etcd, API server, controller manager and a kubelet; a context manager."""
 
     api_flags: Sequence[str] = ("--endpoint-reconciler-type=none",)
+    manager_flags: Sequence[str] = ("--controllers=*,-node-lifecycle-controller,-taint-eviction-controller",)
+    """Nothing reports the nodes' status."""
     container_logs = "run/*/*.log"
 
     def __init__(self, folder: Path, images: Mapping[str, Sequence[str]] | None, outside: str = "") -> None:
@@ -91,9 +93,11 @@ class ControlPlane:
 
     # Processes
 
-    def _start(self, name: str, *words: str | Path, environment: dict[str, str] | None = None) -> None:
+    def _start(
+        self, name: str, *words: str | Path, environment: dict[str, str] | None = None, island: Island | None = None
+    ) -> None:
         log = self.folder / f"{name}.log"
-        with self.island.inside(), log.open("ab") as output:
+        with (island or self.island).inside(), log.open("ab") as output:
             self._processes[name] = subprocess.Popen(
                 [*DYING, *(str(word) for word in words)],
                 stdin=subprocess.DEVNULL,
@@ -122,7 +126,7 @@ class ControlPlane:
     def _make_network(self) -> None:
         with self.island.inside():
             for words in (
-                f"link add {BRIDGE} type bridge",
+                f"link add {BRIDGE} address 02:00:00:00:00:01 type bridge",
                 f"addr add {HOST}/16 dev {BRIDGE}",
                 f"link set {BRIDGE} up",
                 f"route add {SERVICES} dev {BRIDGE}",
@@ -177,8 +181,7 @@ class ControlPlane:
             "--kube-api-qps=1000",
             "--kube-api-burst=1000",
             "--endpointslice-updates-batch-period=0s",
-            # Nothing reports the nodes' status.
-            "--controllers=*,-node-lifecycle-controller,-taint-eviction-controller",
+            *self.manager_flags,
         )
 
     def start_api_server(self) -> None:
@@ -246,6 +249,14 @@ class ControlPlane:
         assert not check or done.returncode == 0, f"kubectl {' '.join(words)}: {done.stderr}\n{done.stdout}"
         return done.stdout if check else done.stdout + done.stderr
 
+    def helm(self, *words: str, check: bool = True) -> str:
+        """Run `helm` for the namespace `lictor`, like `kubectl`."""
+        command = [need_program("helm"), *words, "--namespace=lictor", f"--kubeconfig={self.kubeconfig}"]
+        with self.island.inside():
+            done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert not check or done.returncode == 0, f"helm {' '.join(words)}: {done.stderr}\n{self.logs()}"
+        return done.stdout if check else done.stdout + done.stderr
+
     def apply(self, text: str) -> str:
         """`kubectl apply`."""
         return self.kubectl("apply", "-f", "-", text=text)
@@ -262,7 +273,7 @@ class ControlPlane:
             return [name for name, process in self._processes.items() if process.poll() is not None]
 
         def logs() -> str:
-            return self.logs(*exited() or ["kubelet"])
+            return self.logs(*exited() or [name for name in self._processes if name.endswith("kubelet")])
 
         ignore = (*NOT_READY, TypeError)
         return until(condition, seconds, what=what, logs=logs, has_failed=exited, ignore=ignore, interval=0.1)
