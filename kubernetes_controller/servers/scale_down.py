@@ -6,7 +6,6 @@ before it stops, and keeps voting until the surplus servers have no votes.
 
 import asyncio
 import logging
-import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
@@ -49,7 +48,8 @@ def choose_removal(voters: Sequence[Voter], pod: ServerPod, replicas: int) -> Vo
     def is_surplus(voter: Voter) -> bool:
         if voter.name == _UNKNOWN_NAME:  # Gossip has forgotten it.
             return has_all_staying
-        return bool(re.fullmatch(rf"{re.escape(pod.stateful_set)}-\d+", voter.name)) and voter.name not in staying_names
+        stem, _, number = voter.name.rpartition("-")
+        return stem == pod.stateful_set and number.isdecimal() and voter.name not in staying_names
 
     surplus = [voter for voter in voters if is_surplus(voter)]
     staying = [voter for voter in voters if not is_surplus(voter)]

@@ -6,6 +6,7 @@ An auth method of `default` has a row once a controller has asked for that. A re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from model.names import AclName
 from model.namespaces import resolve
 from model.store.watches import Watch
 from model.structs.acl import ACLToken
@@ -21,7 +22,7 @@ RELEASED = "released"
 
 def hold_key(method: str) -> str:
     """Return the key of an auth method's row."""
-    return PREFIX + method.lower()
+    return PREFIX + AclName(method)
 
 
 def find_hold(store: "Store", method: str, watch: Watch | None = None) -> str:

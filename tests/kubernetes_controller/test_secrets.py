@@ -1,16 +1,15 @@
 """The CAs in the installation's Secrets are renewed, and earlier copies of them keep working."""
 
 import asyncio
-import base64
 import subprocess
 import time
-from types import SimpleNamespace
 
 import pytest
 
 from kubernetes_controller.secrets import CA, CA_KEY, ensure_secret, renew_authority
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 from mesh.identity.certificates import load_certificate
+from tests.kubernetes_controller.object_store import ObjectStore
 from tests.support.tools import need_program
 
 YEAR = 365 * 86400
@@ -18,21 +17,11 @@ YEAR = 365 * 86400
 
 @pytest.mark.parametrize("name", ["", "lictor webhook"])
 def test_a_ca_of_0_8_is_renewed_once(tmp_path, name):
-    now, written = time.time(), []
+    now, api = time.time(), ObjectStore()
     old = create_authority(now - 9 * YEAR, 3650, common_name=name)
-    stored = {
-        "data": {key: base64.b64encode(text.encode()).decode() for key, text in zip((CA, CA_KEY), old, strict=True)}
-    }
-
-    async def get(path):
-        return dict(stored)
-
-    async def replace(path, secret):
-        stored.update(secret), written.append(path)
-
-    api = SimpleNamespace(get=get, replace=replace)
-    data, again = [asyncio.run(ensure_secret(api, "lictor", "a", dict, CA_KEY)) for _ in range(2)]
-    assert data == again and len(written) == 1 and data[CA_KEY] == old.key
+    api.put_secret("a", {CA: old.certificate, CA_KEY: old.key})
+    data, again = [asyncio.run(ensure_secret(api, "lictor", "a", None, [CA_KEY])) for _ in range(2)]
+    assert data == again and api.writes == 1 and data[CA_KEY] == old.key
     assert load_certificate(data[CA]).not_valid_after_utc.timestamp() > now + 99 * YEAR
     new = CertificateAndKey(data[CA], data[CA_KEY])
     for trusted, issuer in ((old, new), (new, old)):

@@ -1,6 +1,7 @@
 """ACL: begins and ends the hold on an auth method; see `server.state.login_holds`."""
 
 from model.errors import RpcError
+from model.names import AclName
 from model.store.watches import Watch
 from model.structs.login_holds import IndexedLoginHold, LoginHold, LoginHoldQuery, LoginHoldRequest
 from server.endpoints.acl.validation import check_logins_enabled
@@ -34,7 +35,7 @@ async def set_hold(context: Context, args: LoginHoldRequest) -> bool:
     if len(name) > MAX_METHOD_NAME:
         raise RpcError(f"the name of an auth method has at most {MAX_METHOD_NAME} characters")
     caller = store.acl.token_by_secret(args.token)
-    if caller is not None and caller.auth_method.lower() == name.lower():
+    if caller is not None and AclName(caller.auth_method) == AclName(name):
         raise RpcError("a token of this auth method could not end its hold: use another one")
     if args.id:
         check_uuid(args.id, "hold")

@@ -31,6 +31,7 @@ from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.other_meshes.takeover import Replacement
 from kubernetes_controller.services.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.settings import GatewayPods
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import create_authority
@@ -300,3 +301,28 @@ def test_the_class_of_a_replaced_mesh_is_run_once_that_is_gone(api: Api, meshes:
     found = running(api, replaces=meshes)
     settle(found, gateway("a", gatewayClassName="istio"))
     assert any(path.endswith("/shop/services/a-istio") for path in api.applied) == is_run
+
+
+@pytest.mark.parametrize(
+    ("configured", "running", "expected"),
+    [(None, 1, 3), ("2", 2, 3), (None, 10, 10), ("2", 1, 1), ("2", 0, 0)],
+    ids=["of 0.8", "as configured", "scaled up", "scaled down", "stopped"],
+)
+async def test_a_gateway_gets_the_configured_replicas_unless_others_scale_it(api, configured, running, expected):
+    scale = {"spec": {"replicas": running}}
+
+    async def get(path):
+        return scale
+
+    async def merge(path, body):
+        scale.update(body)
+
+    api.get, api.merge = get, merge
+    context = create_gateway_context(api, gateway_pods=GatewayPods(3, tolerations=[{"operator": "Exists"}]))
+    name, annotations = gateway_object_name("shop", "a"), {deployments.REPLICAS: configured} if configured else {}
+    context.informers.services._store(("lictor", name), Service(Metadata(name, "lictor", annotations=annotations)))
+    parsed = parse_gateway(gateway("a"), ReferenceGrants(()), lambda key: "")
+    assert await create_controller(context)[0]._deploy(name, parsed, None) == ""
+    assert scale["spec"]["replicas"] == expected
+    assert api.bodies[0]["spec"]["template"]["spec"]["tolerations"] == [{"operator": "Exists"}]
+    assert api.bodies[-1]["metadata"]["annotations"][deployments.REPLICAS] == "3"

@@ -49,9 +49,20 @@ def test_every_object_is_in_the_namespace_or_cluster_scoped() -> None:
         assert one["metadata"].get("namespace") == (None if kind.startswith(everywhere) else "here")
 
 
-def test_secrets_are_applied_empty() -> None:
-    found = [one for (kind, _), one in objects().items() if kind == "Secret"]
-    assert found and all("data" not in one and "stringData" not in one for one in found)
+def test_nothing_is_applied_that_our_processes_fill() -> None:
+    """A replacement would empty it. Kubernetes fills the account's token again."""
+    found = objects(backup_interval="1h")
+    assert [name for kind, name in found if kind in ("Secret", "ConfigMap")] == ["lictor-token-review"]
+    assert "data" not in found["Secret", "lictor-token-review"]
+
+
+def test_volumes_definitions_and_the_namespace_outlive_the_installation() -> None:
+    for (kind, _), one in objects(backup_interval="1h").items():
+        is_kept = kind in ("Namespace", "CustomResourceDefinition")
+        assert ("lictor.io/keep" in one["metadata"]["labels"]) == is_kept
+        assert (one["metadata"].get("annotations", {}).get("helm.sh/resource-policy") == "keep") == is_kept
+        if kind == "StatefulSet":
+            assert set(one["spec"]["persistentVolumeClaimRetentionPolicy"].values()) == {"Retain"}
 
 
 def test_host_network_pods_never_wait_for_a_controller() -> None:
@@ -98,6 +109,11 @@ def test_cluster_scoped_objects_exist_whatever_the_options() -> None:
         ({"server_addresses": ("a",)}, "-servers=0"),
         ({"namespace": "Big Name"}, "-namespace"),
         ({"storage": "much"}, "-storage"),
+        ({"image_pull_policy": "Sometimes"}, "-image-pull-policy"),
+        ({"image_pull_secrets": ("a b",)}, "-image-pull-secret"),
+        ({"backup_interval": "daily"}, "-backup-interval"),
+        ({"backup_interval": "1h", "servers": 0, "server_addresses": ("a",)}, "-backup-interval is for servers in"),
+        ({"api_gateway_replicas": 0}, "-api-gateway-replicas"),
         ({"controllers": 0}, "-controllers"),
         ({"proxies": "all"}, "-proxies"),
         ({"ingress_gateways": ("In",)}, "-ingress-gateway: 'In' must be at most 56"),

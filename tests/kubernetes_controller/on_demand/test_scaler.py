@@ -96,6 +96,8 @@ class World(Cluster):
     async def get(self, path):
         return {"data": self.sizes, "spec": {"replicas": self.replicas}}
 
+    find = get
+
     async def merge(self, path, body):
         if "spec" in body:
             self.scale(body["spec"]["replicas"])

@@ -29,13 +29,15 @@ class MeshServer(FakeServer):
 
         self.lead_anew()
 
-    def lead_anew(self) -> None:
+    def lead_anew(self, **settings: Any) -> None:
         """Start a new leader on the same state."""
 
         async def apply(kind: int, request: Any) -> Any:
             return await self.raft.propose(encode_command(CommandType(kind), request))
 
-        self.authority = CertificateAuthority(self.datacenter, lambda: self.store, apply, self.uuid, primary="dc1")
+        self.authority = CertificateAuthority(
+            self.datacenter, lambda: self.store, apply, self.uuid, primary="dc1", **settings
+        )
 
     @property
     def ca(self) -> CertificateAuthority:

@@ -50,7 +50,7 @@ class FakeRaft:
         self.barriers = 0
         self.waiters = 0
         """The calls of `wait_until_applied` that wait."""
-        self.disk = "disk-1"
+        self.id, self.disk = "id-1", "disk-1"
         self.commands: list[tuple[int, bytes]] = []
         self.servers = [Server("id-1", "127.0.0.1:8300")]
         self.transfers: list[str | None] = []

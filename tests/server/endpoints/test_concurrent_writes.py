@@ -127,6 +127,7 @@ ELSEWHERE = {
     "ACL.AuthMethodSet": "asks the method's issuer; its writing is that of policies",
     "ACL.BindingRuleSet": "below, with deletions",
     "ACL.Login": "makes a token as ACL.TokenSet does",
+    "ACL.LoginHoldSet": "one at a time, and only in place of the hold that it names",
     "ACL.OIDCAuthURL": "writes nothing",
     "ACL.OIDCCallback": "makes a token as ACL.TokenSet does",
     "ACL.TokenClone": "makes a token as ACL.TokenSet does",

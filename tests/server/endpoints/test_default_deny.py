@@ -129,6 +129,8 @@ CHANGES = (
 )
 
 CASES: dict[str, list[Case]] = {
+    "ACL.LoginHoldRead": [Case(REFUSED, {"auth_method": "veiled-method"})],
+    "ACL.LoginHoldSet": [Case(REFUSED, {"auth_method": "veiled-method"})],
     "ACL.AuthMethodDelete": [Case(REFUSED, {"auth_method_name": "veiled-method"})],
     "ACL.AuthMethodList": [Case(REFUSED)],
     "ACL.AuthMethodRead": [Case(REFUSED, {"auth_method_name": "veiled-method"})],
@@ -230,6 +232,7 @@ CASES: dict[str, list[Case]] = {
     "ConnectCA.CreateJWTKey": [Case(PUBLIC, unknown=PUBLIC)],
     "ConnectCA.FederatedBundles": [Case(PUBLIC, unknown=PUBLIC)],
     "ConnectCA.JWTKeys": [Case(REFUSED)],
+    "ConnectCA.ExportTrust": [Case(REFUSED)],
     "ConnectCA.RevocationStatus": [Case(REFUSED)],
     "ConnectCA.Revoke": [Case(REFUSED)],
     "ConnectCA.RootProgress": [Case(PUBLIC, unknown=PUBLIC)],
@@ -403,6 +406,7 @@ CASES: dict[str, list[Case]] = {
     "Status.Peers": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Ping": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.RaftStats": [Case(DISCOVERY, unknown=DISCOVERY)],
+    "Status.Readiness": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Segments": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Txn.Apply": [Case(NO_RESULT, _txn(op)) for op in CHANGES] + [Case(NOTHING, READ_TXN)],
     "Txn.Read": [Case(NOTHING, READ_TXN)],

@@ -92,7 +92,7 @@ SHARED = {
     "for servers and agents, by IDs of any namespace": (
         *("ACL.PolicyBatchRead", "ACL.PolicyResolve", "ACL.RoleBatchRead", "ACL.RoleResolve", "ACL.TokenBatchRead"),
     ),
-    "shared rows, or never blocking": ("PreparedQuery.", "Txn.Read"),
+    "shared rows, or never blocking": ("ACL.LoginHoldRead", "PreparedQuery.", "Txn.Read"),
 }
 """The beginnings of the reads that are not about one namespace."""
 NARROWED_BY_INTENTIONS = {"Internal.IntentionUpstreams", "Internal.IntentionUpstreamsDestination"}

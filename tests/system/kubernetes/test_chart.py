@@ -7,12 +7,14 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 import yaml
 
 from kubernetes_controller.manifests import manifests
 from kubernetes_controller.manifests.chart import compose_chart
 from kubernetes_controller.manifests.values import Values
+from kubernetes_controller.settings import GatewayPods
 from tests.support.tools import need_program
 
 
@@ -25,9 +27,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return made
 
 
-def rendered(folder: Path, values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+def rendered(folder: Path, values: dict[str, Any], flags=("--no-hooks",)) -> subprocess.CompletedProcess[str]:
     helm = need_program("helm")
-    words = [helm, "template", "lictor", str(folder), "--namespace=lictor", "--values=-"]
+    words = [helm, "template", "lictor", str(folder), "--namespace=lictor", "--values=-", *flags]
     return subprocess.run(words, input=yaml.safe_dump(values), capture_output=True, text=True, check=False)
 
 
@@ -72,6 +74,28 @@ GATEWAYS: dict[str, Any] = {
         (
             {"connectInject": {"sidecarProxy": {"resources": None}}},
             Values(proxy_resources=("limits.cpu=", "limits.memory=", "requests.cpu=", "requests.memory=")),
+        ),
+        (
+            {
+                "global": {
+                    "imagePullPolicy": "Always",
+                    "imagePullSecrets": [{"name": "a"}, {"name": "b"}],
+                    "metrics": {"enableAgentMetrics": True},
+                },
+                "server": {"snapshotAgent": {"enabled": True, "interval": "30m"}},
+                "networkPolicy": {"enabled": True},
+                "apiGateway": {"enabled": True},
+                "connectInject": {"apiGateway": {"managedGatewayClass": {"deployment": {"defaultInstances": 3}}}},
+            },
+            Values(
+                image_pull_policy="Always",
+                image_pull_secrets=("a", "b"),
+                server_metrics=True,
+                backup_interval="30m",
+                network_policies=True,
+                gateways=True,
+                api_gateway_replicas=3,
+            ),
         ),
         ({"connectInject": {"cni": {"enabled": True}}}, Values(node_redirect=True)),
         (
@@ -142,6 +166,10 @@ def test_helm_renders_the_same_documents(folder: Path, given: dict[str, Any], va
         ({"server": {"replicas": 2}}, "replicas"),
         ({"connectInject": {"sidecarProxy": {"resources": {"limits": {"memory": "1GB"}}}}}, "memory"),
         ({"externalServers": {"enabled": True}}, "hosts"),
+        ({"server": {"tolerations": "- key: ["}}, "server.tolerations is not valid YAML"),
+        ({"server": {"nodeSelector": "fast"}}, "server.nodeSelector must be a map"),
+        ({"server": {"snapshotAgent": {"interval": "0"}}}, "interval"),
+        ({"global": {"imagePullSecrets": ["a"]}}, "imagePullSecrets"),
         ({"global": {"datacenter": "East 1"}}, "datacenter"),
         ({"meshGateway": {"wanAddress": {"source": "Static"}}}, "static"),
         ({"ingressGateways": {"gateways": [{"name": "server"}]}}, "name"),
@@ -150,6 +178,74 @@ def test_helm_renders_the_same_documents(folder: Path, given: dict[str, Any], va
 def test_helm_reports_invalid_values(folder: Path, given: dict[str, Any], named: str) -> None:
     done = rendered(folder, given)
     assert done.returncode and named in done.stderr
+
+
+def pod_templates(text: str) -> dict[str, Any]:
+    return {
+        name: one["spec"]["template"] for (_, name), one in by_name(text).items() if "template" in one.get("spec", ())
+    }
+
+
+def test_every_pod_pulls_the_image_as_the_values_say(folder: Path) -> None:
+    given = {
+        **GATEWAYS,
+        "global": {"imagePullPolicy": "Never", "imagePullSecrets": [{"name": "registry"}]},
+        "connectInject": {"proxies": "both", "cni": {"enabled": True}},
+        "server": {"snapshotAgent": {"enabled": True}},
+    }
+    pods = {name: template["spec"] for name, template in pod_templates(rendered(folder, given, ()).stdout).items()}
+    assert len(pods) == 10
+    for pod in pods.values():
+        assert pod["imagePullSecrets"] == [{"name": "registry"}] and pod["containers"][0]["imagePullPolicy"] == "Never"
+    assert {"-image-pull-policy=Never", "-image-pull-secret=registry"} < {
+        *pods["lictor-controller"]["containers"][0]["args"]
+    }
+    assert pods["lictor-protect"]["containers"][0]["args"][:2] == ["kubernetes", "protect"]
+    assert pods["lictor-server"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][-1] == "stop-server"
+
+
+@pytest.mark.parametrize("form", [lambda value: value, yaml.safe_dump], ids=["structured", "as in consul-k8s"])
+def test_the_values_place_the_pods(folder: Path, form: Any) -> None:
+    fields = {
+        "tolerations": [{"key": "mesh", "operator": "Exists"}],
+        "affinity": {"nodeAffinity": {}},
+        "topologySpreadConstraints": [{"maxSkew": 2, "topologyKey": "rack"}],
+    }
+    maps = {"nodeSelector": {"pool": "mesh"}, "annotations": {"port": 80}, "extraLabels": {"team": "a: b"}}
+    resources = {"requests": {"cpu": "100m", "memory": "100Mi"}, "limits": {"memory": "1Gi"}}
+    section = {name: form(value) for name, value in (fields | maps).items()}
+    section |= {"priorityClassName": "high", "resources": resources}
+    given = {
+        "server": section,
+        "connectInject": {**section, "apiGateway": {"managedGatewayClass": section}},
+        "apiGateway": {"enabled": True},
+        "meshGateway": {**section, "enabled": True},
+        "ingressGateways": {"enabled": True, "defaults": section},
+        "terminatingGateways": {"enabled": True, "gateways": [{"name": "out", **section}]},
+    }
+    done = rendered(folder, given)
+    templates = pod_templates(done.stdout)
+    assert len(templates) == 5, done.stderr
+    for template in templates.values():
+        about, spec = template["metadata"], template["spec"]
+        assert fields.items() <= spec.items() and spec["priorityClassName"] == "high"
+        assert spec["nodeSelector"] == {"kubernetes.io/os": "linux", "pool": "mesh"}
+        assert (about["annotations"]["port"], about["labels"]["team"]) == ("80", "a: b")
+        assert spec["containers"][0]["resources"] == resources
+    arguments = templates["lictor-controller"]["spec"]["containers"][0]["args"]
+    (flag,) = (word.removeprefix("-gateway-pods=") for word in arguments if word.startswith("-gateway-pods="))
+    expected = GatewayPods(2, resources, maps["nodeSelector"], fields["tolerations"], "high")
+    assert msgspec.json.decode(flag, type=GatewayPods) == expected
+
+
+@pytest.mark.parametrize("config", [{"log_level": "debug"}, '{\n  "log_level": "debug"\n}\n'])
+def test_servers_get_more_configuration(folder: Path, config: Any) -> None:
+    volumes = [{"type": "secret", "name": "vault", "load": True}, {"type": "configMap", "name": "ca"}]
+    done = rendered(folder, {"server": {"extraConfig": config, "extraVolumes": volumes}})
+    (container,) = pod_templates(done.stdout)["lictor-server"]["spec"]["containers"]
+    assert container["env"][-1] == {"name": "LICTOR_EXTRA_CONFIG", "value": '{"log_level":"debug"}'}
+    assert container["args"][-2:] == ["--", "-config-dir=/consul/userconfig/vault"]
+    assert container["volumeMounts"][-1]["mountPath"] == "/consul/userconfig/ca"
 
 
 def test_a_gateway_may_differ_from_the_defaults(folder: Path) -> None:
@@ -194,6 +290,8 @@ def test_helm_reports_values_that_have_no_effect(folder: Path, tmp_path: Path) -
         return text
 
     assert "rollout status" in notes(EVERYTHING) and "WARNING" not in notes(EVERYTHING) + notes(GATEWAYS)
-    ingress = {"gateways": [{"name": "a", "affinity": "b", "resources": {"limits": {"cpu": 1}}}]}
-    told = notes({"cni": {"enabled": True}, "ingressGateways": ingress, "server": {"replicas": 3, "extraConfig": "{}"}})
-    assert told.partition("):")[2].split() == ["cni", "ingressGateways.gateways.affinity", "server.extraConfig"], told
+    ingress = {"gateways": [{"name": "a", "consulNamespace": "b", "resources": {"limits": {"cpu": 1}}}]}
+    told = notes({"cni": {"enabled": True}, "ingressGateways": ingress, "server": {"replicas": 3, "connect": True}})
+    assert told.partition("):")[2].split() == ["cni", "ingressGateways.gateways.consulNamespace", "server.connect"], (
+        told
+    )

@@ -39,6 +39,8 @@ ELSEWHERE = {
         ("kubernetes await-redirect", "kubernetes redirector"), "tests/system/kubernetes/test_redirector.py"
     ),
     **dict.fromkeys(("kubernetes join-node", "kubernetes node-proxy"), "tests/system/kubernetes/test_pod_proxies.py"),
+    "kubernetes purge": "tests/system/kubernetes/life/test_life.py",
+    **dict.fromkeys(("kubernetes protect", "kubernetes stop-server"), "tests/system/kubernetes/test_chart.py"),
     "operator raft recover": "tests/system/cluster/test_recover.py",
     "operator takeover": "tests/system/migration/test_from_consul.py",
     **{name: "tests/system/cli/mesh/test_troubleshoot.py" for name in COMMANDS if name.startswith("troubleshoot ")},
