@@ -2,6 +2,7 @@
 
 import http.client
 import http.server
+import itertools
 import os
 import signal
 import sys
@@ -21,10 +22,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
+_ports = itertools.count(2000)
+"""For a port that is used again, the kernel may remember a Pod of a dead node."""
+
+
 def call(file, host, path):
     """Append the start of a call, its path, and its status or error to a file."""
     start = time.time()
-    connection = http.client.HTTPConnection(host, timeout=15)
+    connection = http.client.HTTPConnection(host, timeout=15, source_address=("", next(_ports)))
     try:
         connection.request("GET", path)
         result = connection.getresponse().status
@@ -40,7 +45,7 @@ if __name__ == "__main__":
     if sys.argv[1] == "serve":
         http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
     log = os.open(sys.argv[2], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-    for _ in range(7200):
+    for _ in range(4000):
         for called in sys.argv[4:]:
             threading.Thread(target=call, args=(log, sys.argv[3], called)).start()
         time.sleep(0.5)
