@@ -548,6 +548,11 @@ def is_detection(name: str) -> bool:
     return name.startswith(detection(LOCAL_CLUSTER))
 
 
+def inner_tls_cluster(digest: str) -> str:
+    """Return the name of a gateway's cluster for TLS inside the mesh's own, and of its internal listener."""
+    return f"inner_tls_{digest}"
+
+
 def probe_cluster(is_tls: bool) -> str:
     return "probes_tls" if is_tls else "probes"
 

@@ -95,6 +95,7 @@ def compose_objects(
         },
     }
     annotations = {**_user_metadata(decision.exposure.annotations), **annotations, REPLICAS: str(pods.replicas)}
+    annotations |= decision.records
     if decision.copied is not None:
         annotations[COPIED] = msgspec.json.encode(decision.copied, order="sorted").decode()
     service = {

@@ -58,6 +58,8 @@ class ExposureDecision(NamedTuple):
     exposure: Exposure = Exposure()
     copied: Exposure | None = None
     problem: str = ""
+    records: Mapping[str, str] = {}
+    """Further annotations, in which the gateway's Service keeps something for the controller."""
 
     def problem_at(self, ports: Iterable[int]) -> str:
         """Return the problem of a document that has some of the gateway's ports."""

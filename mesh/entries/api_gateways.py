@@ -320,7 +320,7 @@ def _rule_problem(rule: HTTPRouteRule) -> str:
             return f'Services, "{service.name}" has Refuse, which is for a share without a service'
         if problem := port_problem(service.port) or _filters_problem(service.filters, service.response_filters):
             return f"Services, {problem}"
-        if problem := backend_tls_problem(service.tls, service.outside):
+        if problem := backend_tls_problem(service.tls, service.outside, service.as_http):
             return f'Services, "{service.name}", {problem}'
     return ""
 

@@ -108,12 +108,18 @@ def persistence_problem(persistence: SessionPersistence | None) -> str:
     return ""
 
 
-def backend_tls_problem(tls: BackendTLS | None, is_outside: bool) -> str:
-    """Return what is wrong with TLS to a service."""
+def backend_tls_problem(tls: BackendTLS | None, is_outside: bool, as_http: bool = False) -> str:
+    """Return what is wrong with TLS to a service; see `HTTPService` for the other arguments."""
     if tls is None:
         return ""
-    if not is_outside:
+    if not is_outside and not (as_http and tls.insecure_skip_verify):
         return "TLS is for services that are Outside: those in the mesh are called with its mutual TLS"
+    if tls.http2 and is_outside:
+        return "TLS, HTTP2 is for services in the mesh: one that is Outside gets the protocol of its service-defaults"
+    if tls.insecure_skip_verify and (tls.ca_certificates or tls.subject_alt_names):
+        return "TLS, InsecureSkipVerify excludes CACertificates and SubjectAltNames"
+    if tls.insecure_skip_verify and not tls.sni:
+        return ""
     if not HOST.fullmatch(tls.sni.lower()) or len(tls.sni) > 253:
         return "TLS, SNI must be a valid DNS hostname"
     for name in tls.subject_alt_names or ():

@@ -43,6 +43,7 @@ from mesh.envoy.http.jwt import (
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.http.normalization import refuse_unnormalized
 from mesh.envoy.http.routes import refusing_table_message, route_table_message
+from mesh.envoy.inner_tls import relay_listener_message
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
 from mesh.envoy.listeners import listener_message, log_unmatched, tracing_problem
 from mesh.envoy.messages import Message, encode_resource, extension_config
@@ -166,6 +167,8 @@ def translate_snapshot(
         add(CLUSTER, f"cluster {cluster.name}", functools.partial(make_cluster, cluster))
     for listener in snapshot.listeners:
         add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener))
+    for cluster in (item for item in clusters if item.relays_to):
+        add(LISTENER, f"listener {cluster.name}", functools.partial(_translate_relay_listener, cluster))
     for server in snapshot.name_servers:
         add(LISTENER, f"DNS server {server.name}", functools.partial(_translate_name_server, server))
     for udp in snapshot.udp_listeners:
@@ -348,6 +351,10 @@ _MANY_CHAINS = 20
 
 def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry, release: Release) -> Resource:
     return _encode(listener.name, udp_listener_message(listener, telemetry), release)
+
+
+def _translate_relay_listener(cluster: Cluster) -> Resource:
+    return encode_resource(cluster.name, relay_listener_message(cluster))
 
 
 def _translate_name_server(server: NameServer) -> Resource:

@@ -15,6 +15,7 @@ from mesh.explain.timeouts import report_route_timeouts, report_timeout
 from mesh.hosts import ANY, most_specific_listener
 from mesh.policies.rules import jwt_requirements
 from mesh.requests import RequestMatch
+from mesh.snapshot.api_gateway import normalizes_paths
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, group_by_host, has_consul_order, ranked_matches
 from model.go.durations import SECOND
@@ -32,6 +33,7 @@ from model.structs.api_gateway import (
     URLRewrite,
 )
 from model.structs.catalog import ServiceRef, referred_service
+from model.structs.config_entries import MeshConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import HTTPHeaderModifiers, ServiceRouteDestination
@@ -51,6 +53,7 @@ class _GatewayPath(NamedTuple):
     match: RequestMatch = RequestMatch()
     host: str = ANY
     rank: Rank = ()
+    route: HTTPRouteConfigEntry | None = None
 
 
 def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> list[Branch]:
@@ -67,7 +70,7 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
         findings.hidden("not-visible", f"The routes of {call.source} are not visible: {hidden[0].reason}")
         return []
     names = _names_leading_to(call.destination, ways, cluster)
-    taken = _match_paths(call.request, ways) if call.request is not None else ways
+    taken = _match_paths(call.request, ways, cluster) if call.request is not None else ways
     leading = [
         way for way in taken if any(referred_service(service, way.namespace) in names for service in way.services)
     ]
@@ -108,7 +111,7 @@ def _list_paths(
             like_consul = has_consul_order(of_host)
             for route in of_host:
                 for rank, match, rule in ranked_matches(route, like_consul):
-                    yield _GatewayPath(listener, rule.services or (), route.namespace, rule, match, host, rank)
+                    yield _GatewayPath(listener, rule.services or (), route.namespace, rule, match, host, rank, route)
 
 
 def _names_leading_to(destination: ServiceRef, ways: Sequence[_GatewayPath], cluster: Cluster) -> set[ServiceRef]:
@@ -127,7 +130,7 @@ def _names_leading_to(destination: ServiceRef, ways: Sequence[_GatewayPath], clu
     }
 
 
-def _match_paths(request: Request, ways: Sequence[_GatewayPath]) -> Iterator[_GatewayPath]:
+def _match_paths(request: Request, ways: Sequence[_GatewayPath], cluster: Cluster) -> Iterator[_GatewayPath]:
     """Yield the path that a request takes at each port; without a host, one for each host of the port."""
     by_host: dict[tuple[int, str], list[_GatewayPath]] = {}
     for way in ways:
@@ -136,12 +139,18 @@ def _match_paths(request: Request, ways: Sequence[_GatewayPath]) -> Iterator[_Ga
         else:
             yield way
     host = (request.header("host") or "").lower().partition(":")[0]
-    guarded_ports = {way.listener.port for way in ways if accepted_tokens(way.listener, way.rule)}
+    entry = cluster.entry(EntryKind.MESH, "mesh")
+    mesh = entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
+    normalizing_ports = {
+        way.listener.port
+        for way in ways
+        if accepted_tokens(way.listener, way.rule) or (way.route is not None and normalizes_paths([way.route], mesh))
+    }
     path, mark, query = request.path.partition("?")
     for (port, pattern), candidates in by_host.items():
         if host and most_specific_listener(host, (item for number, item in by_host if number == port)) != pattern:
             continue
-        seen = request._replace(path=normalize_path(path) + mark + query) if port in guarded_ports else request
+        seen = request._replace(path=normalize_path(path) + mark + query) if port in normalizing_ports else request
         if matching := [way for way in candidates if matches(way.match, seen)]:
             yield min(matching, key=lambda way: way.rank)
 

@@ -7,6 +7,7 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
+from mesh.dialects import has_kubernetes_dialect
 from mesh.entries.api_gateways import has_own_certificate
 from mesh.entries.gateway_tokens import accepted_tokens
 from mesh.headers import DEFAULT_HEADERS_KB
@@ -15,7 +16,7 @@ from mesh.policies.rules import jwt_requirements
 from mesh.requests import DirectResponse, Normalization, RequestMatch, Route, VirtualHost
 from mesh.snapshot.authorization import compose_provider
 from mesh.snapshot.dependencies import Endpoints
-from mesh.snapshot.draft import Draft
+from mesh.snapshot.draft import Draft, request_normalization
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_routes import (
     Rank,
@@ -28,6 +29,7 @@ from mesh.snapshot.gateway_routes import (
 from mesh.snapshot.gateway_tls import PortChains, add_key_pair
 from mesh.snapshot.gateways import listener_addresses, trust_load_balancers
 from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, RouteTable, TcpProxy, UdpListener
+from mesh.snapshot.path_spellings import cover_spellings
 from mesh.snapshot.route_filters import pin_shares, with_filters
 from model.kinds import EntryKind
 from model.namespaces import qualified, resolve
@@ -39,6 +41,7 @@ from model.structs.api_gateway import (
     HTTPRouteConfigEntry,
     TCPRouteConfigEntry,
 )
+from model.structs.config_entries import MeshConfigEntry
 from model.structs.intentions import IntentionJWTRequirement
 
 MAX_UDP_SESSIONS = 16_384
@@ -71,6 +74,13 @@ def compose_api_gateway(draft: Draft, trust_domain: str) -> None:
         if any(bound.routes for _, bound in listeners):
             _Port(draft, entry, composer, listeners).add_listener()
     trust_load_balancers(draft, entry.client_address)
+
+
+def normalizes_paths(routes: Iterable[HTTPRouteConfigEntry], mesh: MeshConfigEntry) -> bool:
+    """Return whether a port with these routes matches normalized paths. With only Consul's routes it does not."""
+    config = request_normalization(mesh)
+    is_disabled = config is not None and config.insecure_disable_path_normalization
+    return not is_disabled and any(map(has_kubernetes_dialect, routes))
 
 
 def _bound_routes(draft: Draft, bound: BoundAPIGatewayListener, kind: type[Any]) -> list[Any]:
@@ -113,6 +123,8 @@ class _Port:
         self._listeners = listeners
         self._port = listeners[0][0].port
         self._http_hosts = [item.hostname or ANY for item, _ in listeners if item.protocol in L7_PROTOCOLS]
+        routes = (route for _, bound in listeners for route in _bound_routes(draft, bound, HTTPRouteConfigEntry))
+        self._normalizes = normalizes_paths(routes, draft.mesh)
 
     def add_listener(self) -> None:
         draft, listeners, chains = self._draft, self._listeners, PortChains(self._draft, self._gateway)
@@ -208,8 +220,8 @@ class _Port:
                 if key not in composed:
                     composed[key] = list(self._ranked_routes(listener, entry, like_consul))
                 ranked += composed[key]
-            routes = (route for _, route in sorted(ranked, key=lambda item: item[0]))
-            yield VirtualHost(host, (host,), tuple(pin_shares(routes)))
+            routes = tuple(pin_shares(route for _, route in sorted(ranked, key=lambda item: item[0])))
+            yield VirtualHost(host, (host,), cover_spellings(routes) if self._normalizes else routes)
 
     def _ranked_routes(
         self, listener: APIGatewayListener, entry: HTTPRouteConfigEntry, like_consul: bool
@@ -245,7 +257,9 @@ class _Port:
             table.name,
             self._draft.protocol(listener.protocol),
             client_certificate="drop" if listener.tls.client_validation is None else "set",
-            normalization=self._draft.normalization(matches_paths=True) if table.providers else Normalization(),
+            normalization=self._draft.normalization(matches_paths=True)
+            if table.providers
+            else Normalization(paths=self._normalizes),
             max_headers_kb=max(limit or DEFAULT_HEADERS_KB for limit in limits) if any(limits) else 0,
             tokens=True,
         )

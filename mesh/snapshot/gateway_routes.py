@@ -24,6 +24,7 @@ from mesh.snapshot.traffic import (
     compose_mirrors,
     compose_redirect,
     header_changes,
+    inner_tls_traffic,
     retry_policy,
     single_cluster_traffic,
     timeout_seconds,
@@ -48,7 +49,7 @@ from model.structs.api_gateway import (
 )
 from model.structs.catalog import ServiceRef, referred_service
 from model.structs.config_entries import IngressServiceConfig
-from model.structs.routing import HTTPRedirect
+from model.structs.routing import BackendTLS, HTTPRedirect
 
 _Match = TypeVar("_Match", requests.HeaderMatch, requests.QueryMatch)
 Rank = tuple[int, ...]
@@ -115,20 +116,27 @@ class RouteComposer:
         """Return the traffic for a share of a route that is in `namespace`; None while it is unknown."""
         if service.refuse:
             return _NO_SERVICE
-        tls = backend_tls(service.tls, self._certificate) if isinstance(service, HTTPService) else None
-        target = referred_service(service, namespace)
-        as_http = isinstance(service, HTTPService) and service.as_http
-        key = target, service.port.lower(), service.outside, tls, as_http
+        target, tls, as_http = referred_service(service, namespace), None, False
+        if isinstance(service, HTTPService):
+            tls, as_http = service.tls, service.as_http
+        key = target, service.port.lower(), service.outside, msgspec.json.encode(tls), as_http
         if key not in self._traffic_by_target:
-            dependency = self._draft.local_chain(target, service.port)
-            if as_http and (chain := self._draft.require(dependency)) and chain.protocol not in L7_PROTOCOLS:
-                dependency = msgspec.structs.replace(dependency, protocol="http")
-            limits = self._limits.get(target, IngressServiceConfig())
-            options = compose_upstream_options(limits, self._gateway.defaults)._replace(
-                outside=service.outside, tls=tls
-            )
-            self._traffic_by_target[key] = chain_traffic(self._draft, dependency, self._trust_domain, options)
+            self._traffic_by_target[key] = self._compose_traffic(service, target, tls, as_http)
         return self._traffic_by_target[key]
+
+    def _compose_traffic(
+        self, service: HTTPService | TCPService, target: ServiceRef, tls: BackendTLS | None, as_http: bool
+    ) -> Traffic | None:
+        draft, client_tls = self._draft, backend_tls(tls, self._certificate)
+        dependency = draft.local_chain(target, service.port)
+        options = compose_upstream_options(self._limits.get(target, IngressServiceConfig()), self._gateway.defaults)
+        if tls is not None and client_tls is not None and not service.outside:
+            connections = chain_traffic(draft, dependency, self._trust_domain, options)
+            return connections and inner_tls_traffic(draft, connections, client_tls, tls.http2, options.limits)
+        if as_http and (chain := draft.require(dependency)) and chain.protocol not in L7_PROTOCOLS:
+            dependency = msgspec.structs.replace(dependency, protocol="http")
+        options = options._replace(outside=service.outside, tls=client_tls)
+        return chain_traffic(draft, dependency, self._trust_domain, options)
 
     def route(self, rule: HTTPRouteRule, entry: HTTPRouteConfigEntry, port: int) -> requests.Route | None:
         """Return the route of an entry's rule at a port, without conditions; None while no service is known."""

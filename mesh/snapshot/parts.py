@@ -238,6 +238,8 @@ class Cluster(Part, frozen=True):
     """Whether requests keep their version and spelling, and idle connections are closed before the program would."""
     max_connection_age: int = 0
     """Seconds after which an HTTP connection takes no further requests; 0 for no limit."""
+    relays_to: tuple[WeightedCluster, ...] = ()
+    """For "internal": the clusters to which its listener relays the bytes. The snapshot does not list that listener."""
 
     @property
     def service_label(self) -> str:

@@ -173,7 +173,7 @@ def backend_tls(config: BackendTLS | None, certificate: str = "") -> ClientTls |
         tuple(config.subject_alt_names or ()),
         mesh=False,
         ca_text=config.ca_certificates,
-        system_roots=not config.ca_certificates,
+        system_roots=not config.ca_certificates and not config.insecure_skip_verify,
         certificate=certificate,
         versions=TlsVersions(maximum="TLSv1_3"),
     )
@@ -183,6 +183,16 @@ def single_cluster_traffic(cluster: str, protocol: AppProtocol) -> Traffic:
     """Return traffic that all goes to one cluster."""
     clusters = (WeightedCluster(cluster),)
     return Traffic(protocol, clusters, (Route(clusters, RequestMatch(path_prefix="/")),))
+
+
+def inner_tls_traffic(draft: Draft, connections: Traffic, tls: ClientTls, http2: bool, limits: Limits) -> Traffic:
+    """Return the traffic for requests to a program that has TLS of its own, over `connections` through the mesh."""
+    protocol: AppProtocol = "http2" if http2 else "http"
+    tls = msgspec.structs.replace(tls, alpn=alpn_protocols(protocol)[:1])
+    shares = connections.routes[-1].clusters
+    name = naming.inner_tls_cluster(hashlib.sha256(msgspec.json.encode((tls, shares))).hexdigest()[:12])
+    draft.add_cluster(Cluster(name, discovery="internal", protocol=protocol, tls=tls, limits=limits, relays_to=shares))
+    return single_cluster_traffic(name, protocol)
 
 
 def chain_traffic(draft: Draft, dependency: Chain, trust_domain: str, options: UpstreamOptions) -> Traffic | None:

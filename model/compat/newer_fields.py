@@ -57,6 +57,7 @@ from model.structs.intentions import Intention, IntentionHTTPHeaderPermission, I
 from model.structs.jwt import JWTProviderConfigEntry, RemoteJWKS
 from model.structs.namespace import NamespaceQuotas, NamespaceRequest
 from model.structs.routing import (
+    BackendTLS,
     HTTPCors,
     HTTPFault,
     HTTPMirror,
@@ -128,6 +129,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         JWTProviderConfigEntry: ("forward_token",),
         PolicyMutualTLS: ("inherit",),
     },
+    LogFormat.RELEASE_0_9: {BackendTLS: ("insecure_skip_verify", "http2")},
 }
 """The fields that each format has added."""
 _NEWER = {

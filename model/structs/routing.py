@@ -126,11 +126,15 @@ class BackendTLS(Wire, frozen=True):
     """TLS to a service outside the mesh, verified by `ca_certificates` (PEM), or else by those of the system.
 
     Its certificate must have one of the `subject_alt_names`, which are host names or URIs; without any, the `sni`.
+    With `insecure_skip_verify` any certificate will do. Such TLS may also lead to a program in the mesh, inside the
+    mesh's own TLS, which verifies the service; `http2` is then the version of its requests.
     """
 
     sni: Annotated[str, Name("SNI")] = ""
     ca_certificates: Annotated[str, Name("CACertificates"), OMIT] = ""
     subject_alt_names: Annotated[list[str] | None, OMIT] = None
+    insecure_skip_verify: Annotated[bool, OMIT, WIRE_OMIT] = False
+    http2: Annotated[bool, Name("HTTP2"), OMIT, WIRE_OMIT] = False
 
 
 class HTTPMirror(Wire, frozen=True):

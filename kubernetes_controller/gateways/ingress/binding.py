@@ -7,8 +7,9 @@ from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.exposure import Exposure, decide_exposure, prefer_record
 from kubernetes_controller.gateways.ingress.documents import compose_gateway, compose_routes
-from kubernetes_controller.gateways.ingress.hosts import SHARED_HOSTS, IngressHosts
+from kubernetes_controller.gateways.ingress.hosts import IngressHosts
 from kubernetes_controller.gateways.ingress.objects import GROUP, INGRESS, group_by_class
+from kubernetes_controller.gateways.ingress.tolerance import TOLERATED, find_tolerated
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.objects import Key, gateway_object_name
 from kubernetes_controller.gateways.references import ProblemOf
@@ -68,9 +69,11 @@ def bind_ingresses(
         ports = [dict(copied.targets).get(port, port) for port in (80, 443)]
         gateway = listening_gateway(key, annotations, ports)
         decision = decide_exposure(gateway, copied, present, has_selector=is_istios)
+        tolerated = find_tolerated(ingresses, present)
+        decision = decision._replace(records={TOLERATED: " ".join(sorted(tolerated))})
         result.gateways.append(SharedGateway(gateway, decision, members, running))
         result.ingresses.extend((item, key) for item in ingresses)
-        hosts = IngressHosts(services, certificate_problem, annotations.get(SHARED_HOSTS) == "true", is_istios)
+        hosts = IngressHosts(services, certificate_problem, annotations, tolerated, is_istios)
         for item in ingresses:
             if decision.problem:
                 hosts.note(item.metadata.key, "its IngressClass", decision.problem)

@@ -1,18 +1,32 @@
 """Composes the documents of the Gateway API that serve the hosts of an IngressClass."""
 
 import hashlib
+import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from kubernetes_controller.gateways.ingress.hosts import Match, PathTarget
+from kubernetes_controller.gateways.ingress.paths import Match, PathTarget
 from kubernetes_controller.gateways.objects import GROUP, Key
+from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL, EXCEPT, HTTP
 from mesh.hosts import ANY, most_specific_listener
 
 _HTTP = "http"
-_FORGEABLE = ["X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded"]
-"""Other controllers overwrite these headers, so backends may trust them."""
+_FORGEABLE = [
+    *("X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded", "X-Scheme", "Proxy"),
+    *("X-Original-Forwarded-For", "X-Original-Forwarded-Host"),
+]
+"""Other controllers overwrite these headers, so backends may trust them. `name_client` sets the first one again."""
 _SANITIZE = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": _FORGEABLE}}
 _TO_HTTPS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 308}}
+
+
+class _RouteKey(NamedTuple):
+    """What the rules of one HTTPRoute have in common."""
+
+    ingress: Key
+    redirects: bool = False
+    is_closure: bool = False
+    """The results of `close_remainders` have a route of their own, which servers before 0.9 may refuse."""
 
 
 def _document(kind: str, key: Key, spec: Mapping[str, Any], **metadata: Any) -> dict[str, Any]:
@@ -63,19 +77,30 @@ def _compose_host(
 ) -> Iterator[tuple[Key, dict[str, Any]]]:
     """Yield routes for the requests to a host whose authority matches a `pattern`; `secured` are its TLS listeners."""
     headers = [{"type": "RegularExpression", "name": ":authority", "value": pattern}] if pattern else []
-    rules: dict[tuple[Key, bool], list[dict[str, Any]]] = {}
+    routes: dict[_RouteKey, list[dict[str, Any]]] = {}
     redirecting = {target.ingress for target in paths.values() if target.needs_https}
+    protocols = {target.ingress: target.protocol for target in paths.values() if target.backend}
     for (kind, value), target in paths.items():
-        rule = {"matches": [{"path": {"type": kind, "value": value}, "headers": headers}]}
+        exceptions = [
+            {"type": EXCEPT, "name": ":path", "value": f"{re.escape(prefix)}([/?].*)?"} for prefix in target.exceptions
+        ]
+        rule = {"matches": [{"path": {"type": kind, "value": value}, "headers": [*headers, *exceptions]}]}
         backends = [{"name": target.backend[0], "port": target.backend[1]}] if target.backend else []
         served = {**rule, "backendRefs": backends, "filters": [_SANITIZE], "timeouts": {"request": "0s"}}
-        rules.setdefault((target.ingress, False), []).append(served)
+        key = _RouteKey(target.ingress, is_closure=target.is_remainder)
+        routes.setdefault(key, []).append(served)
         if target.needs_https:
-            rules.setdefault((target.ingress, True), []).append({**rule, "filters": [_TO_HTTPS]})
-    for (ingress, redirects), listed in rules.items():
-        sections = [_HTTP] if redirects else secured if ingress in redirecting else [_HTTP, *secured]
+            routes.setdefault(key._replace(redirects=True), []).append({**rule, "filters": [_TO_HTTPS]})
+    for key, rules in routes.items():
+        sections = [_HTTP, *secured]
+        if key.redirects:
+            sections = [_HTTP]
+        elif key.ingress in redirecting and not key.is_closure:
+            sections = list(secured)
         parents = [{"namespace": gateway[0], "name": gateway[1], "sectionName": name} for name in sections]
-        spec = {"parentRefs": parents, "hostnames": [] if host == ANY else [host], "rules": listed}
-        digest = hashlib.sha256(f"{host} {pattern} {redirects}".encode()).hexdigest()[:12]
+        spec = {"parentRefs": parents, "hostnames": [] if host == ANY else [host], "rules": rules}
+        purpose = f"{host} {pattern} {key.redirects}" + (" closed" if key.is_closure else "")
+        name = f"{key.ingress[1]}_ingress-{hashlib.sha256(purpose.encode()).hexdigest()[:12]}"
         if parents:  # No name in Kubernetes has an underscore.
-            yield ingress, _document("HTTPRoute", (ingress[0], f"{ingress[1]}_ingress-{digest}"), spec)
+            annotations = {BACKEND_PROTOCOL: protocols.get(key.ingress, HTTP)}
+            yield key.ingress, _document("HTTPRoute", (key.ingress[0], name), spec, annotations=annotations)

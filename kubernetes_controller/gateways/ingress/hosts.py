@@ -1,14 +1,26 @@
 """Collects the paths and the certificate of each host from the Ingresses of a class. The oldest Ingress wins."""
 
-import re
-from typing import NamedTuple
+from collections.abc import Collection, Mapping
 
 import msgspec
 
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
-from kubernetes_controller.gateways.ingress.annotations import review_annotations
+from kubernetes_controller.gateways.ingress.annotations import WAIVER, AnnotationEffects, Effect, review_annotations
 from kubernetes_controller.gateways.ingress.objects import GROUP, INGRESS, IngressBackend, IngressPath, IngressSpec
+from kubernetes_controller.gateways.ingress.paths import (
+    EXACT,
+    OTHER_SPELLINGS,
+    ROOT,
+    Backend,
+    Match,
+    PathTarget,
+    WrittenPath,
+    close_remainders,
+    cover_restricted,
+    read_path,
+)
+from kubernetes_controller.gateways.ingress.tolerance import digest
 from kubernetes_controller.gateways.objects import Key
 from kubernetes_controller.gateways.references import ProblemOf
 from mesh.documents.document import DENIES_MORE, NO_EFFECT, Problem, Reference
@@ -17,34 +29,37 @@ from mesh.hosts import ANY
 
 SHARED_HOSTS = "lictor.io/shared-hosts"
 """The annotation of an IngressClass that lets several namespaces have paths of one host."""
-EXACT, PREFIX, PATTERN = "Exact", "PathPrefix", "RegularExpression"
-Match = tuple[str, str]
-"""The type and the value of an HTTPRoute's path."""
-_ROOT: Match = PREFIX, "/"
-_LITERAL = re.compile(r"/[-A-Za-z0-9/._~%!&',;=:@]{0,1023}")
-_OTHER_SPELLINGS: Match = PATTERN, r"(?i).*(//|/\.\.?([/;].*)?$|;|\\|%(2[d-f]|[3-7][0-9a-f])).*"
-"""The paths that a backend may take for others, and so for a closed one."""
-
-
-class PathTarget(NamedTuple):
-    """Where an Ingress sends the requests for a path: a Service and its port. Without one, the path is closed."""
-
-    ingress: Key
-    backend: tuple[str, int] | None
-    needs_https: bool = False
+_CLOSING = {
+    Effect.RESTRICTS: "may restrict access, and lictor cannot enforce that",
+    Effect.UNKNOWN: "is not known to be harmless",
+    Effect.DIVERTS: "rewrites or redirects requests, which needs an HTTPRoute here",
+    Effect.DIVERTS_ROOT: "redirects requests, which needs an HTTPRoute here",
+}
+_MAX_NAMED_PATHS = 10
 
 
 class IngressHosts:
     """The hosts of a class; `*` stands for the rules without one. Add its Ingresses, the oldest first."""
 
     def __init__(
-        self, services: Objects[Service], certificate_problem: ProblemOf, is_shared: bool, is_istios: bool
+        self,
+        services: Objects[Service],
+        certificate_problem: ProblemOf,
+        class_annotations: Mapping[str, str],
+        tolerated: Collection[str],
+        is_istios: bool,
     ) -> None:
+        """`tolerated` is the result of `find_tolerated`."""
         self._services = services
         self._certificate_problem = certificate_problem
-        self._is_shared = is_shared
+        self._class_annotations = class_annotations
+        self._is_shared = class_annotations.get(SHARED_HOSTS) == "true"
+        self._tolerated = tolerated
         self._is_istios = is_istios
         self._paths: dict[str, dict[Match, PathTarget]] = {}
+        self._written: dict[str, list[tuple[WrittenPath, PathTarget]]] = {}
+        """The arguments for `close_remainders`, by host."""
+        self._hosts_with_patterns: set[str] = set()
         self._owners: dict[str, Key] = {}
         self._defaults: list[tuple[set[str], PathTarget]] = []
         """The default backends, each with the hosts of its Ingress."""
@@ -59,48 +74,95 @@ class IngressHosts:
 
     def add(self, ingress: Resource) -> None:
         """Add an Ingress."""
-        key, effects = ingress.metadata.key, review_annotations(ingress.metadata.annotations)
+        key = ingress.metadata.key
         try:
             spec = msgspec.convert(ingress.spec, IngressSpec)
         except msgspec.ValidationError as error:
             self.note(key, "spec", f"is not valid: {error}")
             return
-        if effects.is_canary:
+        effects = self._review_annotations(ingress)
+        if effects.names[Effect.CANARY]:
             self.note(key, "", "is not served, as it is a canary: divide requests with an HTTPRoute")
             return
-        if effects.restricting:
-            what = "all paths of its hosts" if effects.closes_hosts else "its paths"
-            reason = f"may restrict access, and lictor cannot enforce that, so {what} are closed"
-            self.note(key, f"annotations[{', '.join(effects.restricting)}]", reason, DENIES_MORE)
-        if effects.ignored:
-            self.note(key, f"annotations[{', '.join(effects.ignored)}]", "has no effect", "")
-        if effects.needs_https and not spec.tls:
+        if effects.names[Effect.NEEDS_HTTPS] and not spec.tls:
             self.note(key, "spec.tls", "is missing, but an annotation redirects its requests to HTTPS")
-
-        def target(field: str, backend: IngressBackend) -> PathTarget:
-            port = None if effects.restricting else self._resolve(key, field, backend)
-            return PathTarget(key, port, effects.needs_https)
-
         hosts = set[str]()
         for number, rule in enumerate(spec.rules or ()):
             if not self._claim(key, f"spec.rules[{number}].host", host := rule.host or ANY):
                 continue
             hosts.add(host)
-            paths = self._paths.setdefault(host, {})
-            if effects.restricting:
-                paths[_OTHER_SPELLINGS] = PathTarget(key, None)
+            self._add_host(key, host, effects)
             for position, path in enumerate((rule.http and rule.http.paths) or ()):
-                field = f"spec.rules[{number}].http.paths[{position}]"
-                if match := self._read_match(key, field, path, is_closed=bool(effects.restricting)):
-                    winner = paths.setdefault(match, target(f"{field}.backend", path.backend)).ingress
-                    if winner != key and not effects.restricting:
-                        self.note(key, field, f"has no effect: the older Ingress {'/'.join(winner)} has this path")
-        self._closed.update((host, key[0]) for host in hosts if effects.closes_hosts)
+                self._add_path(key, f"spec.rules[{number}].http.paths[{position}]", host, path, effects)
         if spec.default_backend is not None:
-            self._defaults.append((hosts, target("spec.defaultBackend", spec.default_backend)))
+            target = self._find_target(key, "spec.defaultBackend", spec.default_backend, "/", effects)
+            self._defaults.append((hosts, target))
         for number, tls in enumerate(spec.tls or ()):
             names = tls.hosts or sorted(hosts) or [ANY]
             self._add_certificate(key, f"spec.tls[{number}]", tls.secret_name or "", names)
+        self._report_closed(key, spec, effects)
+
+    def _review_annotations(self, ingress: Resource) -> AnnotationEffects:
+        """Sort the annotations, and report those without effect."""
+        key, effects = ingress.metadata.key, review_annotations(ingress.metadata.annotations, self._class_annotations)
+        tolerated = [name for name in effects.names[Effect.UNKNOWN] if digest(key, name) in self._tolerated]
+        if ignored := effects.names[Effect.HARMLESS]:
+            self.note(key, _name_annotations(ignored), "has no effect", "")
+        if tolerated:
+            reason = f"has no effect, and closes nothing only as it is older than lictor 0.9: name it in {WAIVER}"
+            self.note(key, _name_annotations(tolerated), reason, "")
+        unknown = [name for name in effects.names[Effect.UNKNOWN] if name not in tolerated]
+        return effects._replace(names={**effects.names, Effect.UNKNOWN: unknown})
+
+    def _add_host(self, key: Key, host: str, effects: AnnotationEffects) -> None:
+        paths = self._paths.setdefault(host, {})
+        if _is_restricted(effects):
+            paths[OTHER_SPELLINGS] = PathTarget(key, None)
+        if effects.names[Effect.DIVERTS_ROOT]:
+            paths[EXACT, "/"] = PathTarget(key, None)
+        if effects.closes_hosts:
+            self._closed.add((host, key[0]))
+        if effects.has_patterns:
+            self._hosts_with_patterns.add(host)
+
+    def _add_path(self, key: Key, field: str, host: str, path: IngressPath, effects: AnnotationEffects) -> None:
+        written, paths = read_path(path, self._is_istios), self._paths[host]
+        target = self._find_target(key, f"{field}.backend", path.backend, written.text, effects)
+        if _is_restricted(effects):
+            paths.setdefault(cover_restricted(written), target)
+            if written.match is not None and written.is_standard:
+                self._written.setdefault(host, []).append((written, target))
+        elif written.match is None:
+            self.note(key, f"{field}.path", "is not served: patterns have no counterpart", DENIES_MORE)
+            self._written.setdefault(host, []).append((written, target))
+        elif (winner := paths.setdefault(written.match, target).ingress) == key:
+            self._written.setdefault(host, []).append((written, target))
+        else:
+            self.note(key, field, f"has no effect: the older Ingress {'/'.join(winner)} has this path")
+
+    def _find_target(
+        self, key: Key, field: str, backend: IngressBackend, path: str, effects: AnnotationEffects
+    ) -> PathTarget:
+        is_closed = _is_restricted(effects) or effects.list_diverting(path)
+        found = None if is_closed else self._resolve(key, field, backend)
+        return PathTarget(key, found, bool(effects.names[Effect.NEEDS_HTTPS]), effects.backend_protocol)
+
+    def _report_closed(self, key: Key, spec: IngressSpec, effects: AnnotationEffects) -> None:
+        """Report the annotations that close paths, each with those paths."""
+        rules = [(rule.host or ANY, (rule.http and rule.http.paths) or ()) for rule in spec.rules or ()]
+        paths = [(host, path.path or "/") for host, listed in rules for path in listed]
+        paths += [("the default backend at ", "/")] if spec.default_backend is not None else []
+        closed = {
+            Effect.RESTRICTS: ["all of its hosts"] if effects.closes_hosts else [host + path for host, path in paths],
+            Effect.UNKNOWN: [host + path for host, path in paths],
+            Effect.DIVERTS: [host + path for host, path in paths if effects.list_diverting(path)],
+            Effect.DIVERTS_ROOT: [f"exactly {host}/" for host, _ in rules],
+        }
+        for effect, reason in _CLOSING.items():
+            if effects.names[effect] and closed[effect]:
+                text = f"{reason}, so these paths are closed: {_list_paths(closed[effect])}"
+                advice = f"To serve them without it, name it in the annotation {WAIVER}"
+                self.note(key, _name_annotations(effects.names[effect]), f"{text}. {advice}", DENIES_MORE)
 
     def _claim(self, key: Key, field: str, host: str) -> bool:
         """Return whether an Ingress may configure a host: it belongs to the namespace that had it first."""
@@ -113,24 +175,7 @@ class IngressHosts:
             self.note(key, field, f"has no effect: {host} {reason}", DENIES_MORE)
         return False
 
-    def _read_match(self, key: Key, field: str, path: IngressPath, is_closed: bool) -> Match | None:
-        """Return the condition for a path. That of a closed one covers all that another controller may have matched."""
-        text, is_standard = path.path or "/", path.path_type in ("Exact", "Prefix")
-        value = text if is_standard else re.sub(r"/\.?\*$", "/", text)
-        literal = found[0] if (found := _LITERAL.match(value)) else "/"
-        if is_closed and value != "/" and (literal != value or not is_standard):
-            # In a pattern, a dot is any character, the last one may be optional, and an alternative may follow.
-            start = literal.rstrip("/") if literal == value else literal[:-1].partition(".")[0]
-            has_alternative = "|" in value.partition("(")[0] + value.rpartition(")")[2]
-            return PATTERN, f"(?i){'' if has_alternative else re.escape(start)}.*"
-        if literal != value:
-            self.note(key, f"{field}.path", "is not served: patterns have no counterpart", DENIES_MORE)
-            return None
-        if path.path_type == "Exact" or (self._is_istios and not is_standard and value == path.path):
-            return EXACT, value
-        return PREFIX, value.rstrip("/") or "/"
-
-    def _resolve(self, key: Key, field: str, backend: IngressBackend) -> tuple[str, int] | None:
+    def _resolve(self, key: Key, field: str, backend: IngressBackend) -> Backend | None:
         if backend.service is None:
             self.note(key, field, "is not a Service, so nothing answers there", DENIES_MORE)
             return None
@@ -158,8 +203,35 @@ class IngressHosts:
             defaults = [item for item in self._defaults if owner is None or item[1].ingress[0] == owner[0]]
             # First that of an Ingress for this host, then that of one without rules.
             defaults.sort(key=lambda item: (host not in item[0], bool(item[0])))
+            served = ({ROOT: defaults[0][1]} if defaults else {}) | paths
             result[host] = {
                 match: target._replace(backend=None) if (host, target.ingress[0]) in self._closed else target
-                for match, target in (({_ROOT: defaults[0][1]} if defaults else {}) | paths).items()
+                for match, target in (self._close_remainders(host, served) | served).items()
             }
         return result
+
+    def _close_remainders(self, host: str, served: Mapping[Match, PathTarget]) -> dict[Match, PathTarget]:
+        result: dict[Match, PathTarget] = {}
+        has_patterns = host in self._hosts_with_patterns
+        for path, match, target in close_remainders(self._written.get(host, ()), served, has_patterns):
+            result.setdefault(match, target)
+            if path.match is not None and has_patterns:
+                reason = (
+                    "is an expression for ingress-nginx, as its host has use-regex or rewrite-target, so other paths "
+                    "that begin like it, in any case, are closed"
+                )
+                self.note(target.ingress, f"the path {host}{path.text}", reason, "")
+        return result
+
+
+def _is_restricted(effects: AnnotationEffects) -> bool:
+    return bool(effects.names[Effect.RESTRICTS] or effects.names[Effect.UNKNOWN])
+
+
+def _name_annotations(names: list[str]) -> str:
+    return f"annotations[{', '.join(names)}]"
+
+
+def _list_paths(paths: list[str]) -> str:
+    others = len(paths) - _MAX_NAMED_PATHS
+    return ", ".join(paths[:_MAX_NAMED_PATHS]) + (f" and {others} more" if others > 0 else "")

@@ -7,7 +7,7 @@ import msgspec
 
 from mesh.documents import consul
 from mesh.documents.document import Fields
-from mesh.documents.gateway_api import route_rules
+from mesh.documents.gateway_api import ingress_routes, route_rules
 from mesh.documents.names import INVALID_KIND, NOT_FOUND
 from model.structs.api_gateway import (
     HTTPFilters,
@@ -191,8 +191,10 @@ def _read_grpc_match(fields: Fields) -> HTTPMatch:
 
 
 def _read_header_matches(fields: Fields) -> Iterator[HTTPHeaderMatch]:
-    for item in _first_by_name(fields.objects("headers"), lower=True):
+    conditions = fields.objects("headers")
+    for item in _first_by_name([item for item in conditions if not ingress_routes.is_exception(item)], lower=True):
         yield HTTPHeaderMatch(*_read_condition(item))
+    yield from ingress_routes.read_exceptions(conditions)
 
 
 def _first_by_name(conditions: list[Fields], lower: bool = False) -> list[Fields]:

@@ -4,10 +4,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents import consul
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft, Translator
-from mesh.documents.gateway_api import listeners
+from mesh.documents.gateway_api import ingress_routes, listeners
 from mesh.documents.gateway_api.gateway_rules import RuleReferences, read_gateway_rule
 from mesh.documents.gateway_api.listeners import CORE, entry_name, is_granted
 from mesh.documents.gateway_api.policies import (
@@ -32,6 +33,7 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
     TCPService,
 )
+from model.structs.routing import BackendTLS
 
 GROUP = "gateway.networking.k8s.io"
 
@@ -87,6 +89,9 @@ def _read_backend(draft: Draft, reference: Fields) -> Place | None:
 def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways: list[ResourceReference]) -> None:
     """Add the http-route that applies a route's rules to requests at gateways."""
     is_grpc, own_namespace = document.reference.kind == "GRPCRoute", document.reference.namespace
+    ingress_protocol = ingress_routes.read_backend_protocol(document)
+    has_tls = ingress_protocol in (ingress_routes.HTTPS, ingress_routes.GRPCS)
+    needs_grpc = is_grpc or ingress_protocol in (ingress_routes.GRPC, ingress_routes.GRPCS)
     protocols: dict[tuple[str, str], str] = {}
     """The protocols that services need at named ports."""
 
@@ -96,8 +101,10 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
         backend = _read_backend(draft, reference)
         if backend is None:
             return None
+        if has_tls and not backend.outside:
+            return _with_tls_in_mesh(draft, reference, backend, needs_grpc)
         # We must not set the protocol of other namespaces' services, and our own keep a configured one.
-        is_configured = is_foreign or (not is_grpc and draft.names.protocol(backend.service, backend.port))
+        is_configured = is_foreign or (not needs_grpc and draft.names.protocol(backend.service, backend.port))
         if backend.protocol == "tcp" and not backend.outside and is_configured:
             # A gateway would reject the whole route, with its other backends.
             text = (
@@ -108,12 +115,14 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
             return None
         if backend.outside or not is_foreign:
             protocol = backend.protocol if backend.outside else ""
-            protocols[backend.service, backend.port] = "grpc" if is_grpc else protocol
-        return _with_tls(draft, reference, key, backend)
+            protocols[backend.service, backend.port] = "grpc" if needs_grpc else protocol
+        return _with_tls(draft, reference, key, backend, ingress_routes.UNVERIFIED_TLS if has_tls else None)
 
     hosts = spec.strings("hostnames")
     references = RuleReferences(resolve_backend, lambda name: draft.definitions.auth_filters.get((own_namespace, name)))
     rules = [read_gateway_rule(item, is_grpc, references) for item in spec.objects("rules")]
+    if ingress_protocol:
+        rules = [ingress_routes.name_client(rule) for rule in rules]
     entry = HTTPRouteConfigEntry(
         kind=EntryKind.HTTP_ROUTE,
         name=entry_name(document, draft),
@@ -126,9 +135,11 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
     draft.add(document, entry)
 
 
-def _with_tls(draft: Draft, reference: Fields, key: tuple[str, str], backend: Place) -> HTTPService | None:
+def _with_tls(
+    draft: Draft, reference: Fields, key: tuple[str, str], backend: Place, default: BackendTLS | None
+) -> HTTPService | None:
     """Return the service of a backend with the TLS of its policy; None, with a problem, if that is invalid."""
-    service = HTTPService(backend.service, outside=backend.outside, port=backend.port)
+    service = HTTPService(backend.service, outside=backend.outside, port=backend.port, tls=default)
     policies = draft.definitions.backend_policies
     policy = policies.get((*key, backend.section)) or policies.get((*key, ""))
     if policy is None:
@@ -143,6 +154,16 @@ def _with_tls(draft: Draft, reference: Fields, key: tuple[str, str], backend: Pl
         reference.document.note(reference.path, text, INVALID_TLS)
         return None
     return msgspec.structs.replace(service, tls=policy.tls)
+
+
+def _with_tls_in_mesh(draft: Draft, reference: Fields, backend: Place, needs_grpc: bool) -> HTTPService | None:
+    """Return the service of a backend that has TLS of its own behind its proxy; None if the proxy would read that."""
+    if draft.names.protocol(backend.service, backend.port) in L7_PROTOCOLS:
+        text = f"refers to {backend.service!r}, whose port is declared as HTTP without TLS, so nothing answers"
+        reference.document.note(reference.path, text, WRONG_PROTOCOL)
+        return None
+    tls = msgspec.structs.replace(ingress_routes.UNVERIFIED_TLS, http2=needs_grpc)
+    return HTTPService(backend.service, port=backend.port, tls=tls, as_http=True)
 
 
 def _translate_http_route(document: Document, draft: Draft) -> None:

@@ -107,6 +107,7 @@ class Bootstrap(NamedTuple):
     """The node that a proxy without an agent belongs to."""
     whole_host: bool = False
     """Whether it is the proxy of all services of this host."""
+    is_api_gateway: bool = False
     holds_keys: bool = False
     """Whether it is a gateway that holds other services' keys."""
     agent_ca: str | None = None
@@ -277,7 +278,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     }
     if bootstrap.release is not None:
         _declare_no_connection_limit(document, bootstrap.release)
-    if bootstrap.pod or bootstrap.whole_host:
+    if bootstrap.pod or bootstrap.whole_host or bootstrap.is_api_gateway:
         enable_internal_listeners(document, bootstrap.release)
     if sinks:
         document["stats_sinks"] = sinks
@@ -311,7 +312,10 @@ def _declare_no_connection_limit(document: dict[str, Any], release: Release) -> 
 
 
 def enable_internal_listeners(document: dict[str, Any], release: Release | None) -> None:
-    """For `mesh.snapshot.pod.detection`. Their connections must not end with a reset, which drops the last response."""
+    """For `mesh.snapshot.pod.detection` and `mesh.envoy.inner_tls`.
+
+    Their connections must not end with a reset, which drops the last response.
+    """
     config = {"@type": f"{_TYPE}extensions.bootstrap.internal_listener.v3.InternalListener"}
     document["bootstrap_extensions"] = [{"name": "envoy.bootstrap.internal_listener", "typed_config": config}]
     if release is None or release >= INTERNAL_RESETS:

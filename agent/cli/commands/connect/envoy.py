@@ -279,6 +279,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         sidecar_for=proxy.get("DestinationServiceID") or "",
         source=source,
         node=flags["node-name"],
+        is_api_gateway=service.get("Kind") == ServiceKind.API_GATEWAY,
         holds_keys=service.get("Kind") in KEY_HOLDING_KINDS,
         agent_ca=authorities,
         admin_log=flags["admin-access-log-path"] or os.devnull,

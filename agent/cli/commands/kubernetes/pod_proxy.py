@@ -21,6 +21,7 @@ from http_client.api.protocol import ApiError
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
 from mesh.envoy.versions import Release
 from model.go.errors import go_text
+from model.kinds import ServiceKind
 
 READY_PORT = 21000
 ADMIN_PORT = 19000
@@ -73,6 +74,7 @@ def run(flags: Flags) -> int:
             node=pod.node,
             namespace=namespace_of(proxy),
             pod=pod_key_of(proxy),
+            is_api_gateway=proxy.get("Kind") == ServiceKind.API_GATEWAY,
             access_logs=proxy["Proxy"].get("AccessLogs") or {},
             agent_ca=authority or None,
             metrics_path=flags["metrics-path"],

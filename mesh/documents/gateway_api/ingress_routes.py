@@ -1,0 +1,46 @@
+"""What Ingresses need beyond the Gateway API. The controller asks for it in the HTTPRoutes that it generates."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from mesh.documents.document import Document, Fields
+from model.structs.api_gateway import HTTPHeaderFilter, HTTPHeaderMatch, HTTPRouteRule
+from model.structs.routing import BackendTLS
+
+BACKEND_PROTOCOL = "lictor.io/ingress-backend-protocol"
+"""The annotation of such a route. Its value is one of `PROTOCOLS`."""
+HTTP, HTTPS, GRPC, GRPCS = PROTOCOLS = "HTTP", "HTTPS", "GRPC", "GRPCS"
+EXCEPT = "NotRegularExpression"
+"""The type of a condition that a header must not meet. A match may have several for one header."""
+UNVERIFIED_TLS = BackendTLS(insecure_skip_verify=True)
+"""An Ingress names no CA, and its backends mostly have certificates that they signed themselves."""
+_CLIENT = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
+_CLIENT_HEADERS = HTTPHeaderFilter(set={"X-Forwarded-For": _CLIENT, "X-Real-IP": _CLIENT})
+
+
+def read_backend_protocol(document: Document) -> str:
+    """Return the protocol of the backends of an Ingress's route; "" for any other route."""
+    protocol = document.annotations.get(BACKEND_PROTOCOL, "")
+    if protocol and protocol not in PROTOCOLS:
+        raise document.refuse(f"annotations[{BACKEND_PROTOCOL}]", f"must be one of {', '.join(PROTOCOLS)}")
+    return str(protocol)
+
+
+def is_exception(condition: Fields) -> bool:
+    """Return whether a condition on a header has the type `EXCEPT`, which only an Ingress's route may have."""
+    return condition.peek("type") == EXCEPT and BACKEND_PROTOCOL in condition.document.annotations
+
+
+def read_exceptions(conditions: list[Fields]) -> Iterator[HTTPHeaderMatch]:
+    """Translate those of the conditions that have the type `EXCEPT`."""
+    for condition in filter(is_exception, conditions):
+        condition.ignore("type")
+        yield HTTPHeaderMatch("regex", condition.required("name"), condition.required("value"), invert=True)
+
+
+def name_client(rule: HTTPRouteRule) -> HTTPRouteRule:
+    """Return a rule whose backends get the client's address in place of what the client claims."""
+    if rule.filters.redirect is not None:
+        return rule
+    return replace(rule, filters=replace(rule.filters, headers=[*(rule.filters.headers or ()), _CLIENT_HEADERS]))
