@@ -1,7 +1,7 @@
 """The admission webhooks: one injects the proxy into Pods, one validates configuration entries.
 
-A Pod is rejected only if another mesh adds a proxy beside ours. One that cannot be read is admitted unchanged, with a
-warning that `kubectl` shows.
+A Pod that should have a proxy and cannot get one is rejected, as no intention would protect it. So is one to which
+another mesh adds a proxy beside ours.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod, Resource, WebhookConfiguration
 from kubernetes_controller.context import INJECTORS, ControllerContext
 from kubernetes_controller.documents.definitions import PEERING_KINDS
-from kubernetes_controller.other_meshes.takeover import find_second_proxy
+from kubernetes_controller.other_meshes.takeover import decide, find_second_proxy, find_unclear_switch
 from kubernetes_controller.peering.plan import PeeringError, parse_request
 from kubernetes_controller.pods.injection import Injection, admit, json_patch
 from kubernetes_controller.secrets import CA, CA_KEY, VALIDITY_DAYS, WEBHOOK_CA_NAME, ensure_secret
@@ -69,9 +69,13 @@ def review_pod(request: AdmissionRequest, injection: Injection, namespace: Metad
         conflict = find_second_proxy(msgspec.convert({"metadata": {}, **request.object}, Pod))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         log.warning("cannot read a Pod: namespace=%s error=%s", request.namespace, error)
-        return {**response, "warnings": [f"lictor: the Pod gets no proxy: {str(error)[:200]}"]}
+        if not _may_need_proxy(request.object, injection, namespace):
+            return response
+        return _refuse(request, 422, "Invalid", f"lictor cannot add its proxy to the Pod: {error}")
     if conflict:
-        return {**response, "allowed": False, "status": {"code": 409, "reason": "Conflict", "message": conflict}}
+        return _refuse(request, 409, "Conflict", conflict)
+    if unclear := find_unclear_switch((injected or request.object).get("metadata") or {}):
+        return _refuse(request, 422, "Invalid", unclear)
     if problems:
         response["warnings"] = [text[:250] for text in problems]
     if injected is not None:
@@ -80,13 +84,24 @@ def review_pod(request: AdmissionRequest, injection: Injection, namespace: Metad
     return response
 
 
+def _may_need_proxy(pod: Mapping[str, Any], injection: Injection, namespace: Metadata) -> bool:
+    """Decide by the metadata alone about a Pod that cannot be read."""
+    try:
+        bare = msgspec.convert({"metadata": pod.get("metadata") or {}}, Pod)
+    except msgspec.ValidationError:
+        return True
+    return decide(bare, namespace, injection.replacement, injection.defaults.inject).injects
+
+
+def _refuse(request: AdmissionRequest, code: int, reason: str, message: str) -> dict[str, Any]:
+    return {"uid": request.uid, "allowed": False, "status": {"code": code, "reason": reason, "message": message[:1000]}}
+
+
 def review_entry(request: AdmissionRequest) -> dict[str, Any]:
     """Return the response for a configuration entry or peering document; rejected if it could never be valid."""
-    text = _document_problems(request.object)
-    response: dict[str, Any] = {"uid": request.uid, "allowed": not text}
-    if text:
-        response["status"] = {"code": 422, "reason": "Invalid", "message": text[:1000]}
-    return response
+    if text := _document_problems(request.object):
+        return _refuse(request, 422, "Invalid", text)
+    return {"uid": request.uid, "allowed": True}
 
 
 class _LenientNames(Names):

@@ -192,6 +192,8 @@ class ServiceSpec(_ApiStruct, frozen=True):
     selector: dict[str, str] = {}
     external_name: str = ""
     external_traffic_policy: str = ""
+    internal_traffic_policy: str = ""
+    session_affinity: str = ""
     load_balancer_class: str = ""
     load_balancer_ip: str = msgspec.field(default="", name="loadBalancerIP")
     load_balancer_source_ranges: tuple[str, ...] = ()
@@ -240,6 +242,19 @@ class Conditions(_ApiStruct, frozen=True):
     terminating: bool | None = None
 
 
+class Hint(_ApiStruct, frozen=True):
+    """A zone or a node."""
+
+    name: str = ""
+
+
+class EndpointHints(_ApiStruct, frozen=True):
+    """Whose calls an endpoint should get."""
+
+    for_zones: tuple[Hint, ...] | None = None
+    for_nodes: tuple[Hint, ...] | None = None
+
+
 class Endpoint(_ApiStruct, frozen=True):
     """An endpoint of a Service."""
 
@@ -248,6 +263,7 @@ class Endpoint(_ApiStruct, frozen=True):
     node_name: str = ""
     target_ref: ObjectReference | None = None
     zone: str | None = None
+    hints: EndpointHints | None = None
 
     @property
     def ready(self) -> bool:

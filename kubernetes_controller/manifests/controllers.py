@@ -14,6 +14,7 @@ from kubernetes_controller.manifests.values import TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if, items_for
 from kubernetes_controller.on_demand.plans import SIZES
 from kubernetes_controller.other_meshes import switches
+from kubernetes_controller.pods.container_names import TOKEN_VOLUME
 from kubernetes_controller.secrets import TRUST_SECRET
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
@@ -219,7 +220,8 @@ def _deployment(values: TemplateValues) -> str:
 
 
 def _injection_webhook(values: TemplateValues) -> str:
-    annotated_only = {"name": "says-something", "expression": _has_key("annotations", INJECT)}
+    is_copy = f"has(object.spec.volumes) && object.spec.volumes.exists(item, item.name == '{TOKEN_VOLUME}')"
+    annotated_only = {"name": "says-something", "expression": f"{_has_key('annotations', INJECT)} || {is_copy}"}
     # Host-network Pods never get a proxy, and they provide the cluster's own network, which must not wait for a
     # controller.
     own_network = {"name": "own-network", "expression": "!has(object.spec.hostNetwork) || !object.spec.hostNetwork"}

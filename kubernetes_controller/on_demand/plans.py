@@ -9,7 +9,8 @@ import msgspec
 from kubernetes_controller.annotation_names import GRPC_STATUS, STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, OwnerReference, Pod, PodStatus, Service
 from kubernetes_controller.pods.annotations import parse_annotations
-from kubernetes_controller.pods.injection import SIDECAR, Injection, admit
+from kubernetes_controller.pods.container_names import SIDECAR
+from kubernetes_controller.pods.injection import Injection, admit
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.sleep import STAND_IN, WITHDRAWN
 from model import kinds

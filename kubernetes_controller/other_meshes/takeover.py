@@ -17,6 +17,7 @@ from mesh.services.labels import DEFAULTS, REQUIRES_IDENTITY
 from model.go.booleans import BOOLEANS
 
 _AMBIENT_STATUS = "ambient.istio.io/redirection"
+_WORDS_FOR_OFF = ("", "false", "no", "n", "off", "disabled", "disable")
 _SCRAPE = "prometheus.io/"
 
 
@@ -52,6 +53,15 @@ def find_second_proxy(pod: Pod) -> str:
     """Return why a Pod with lictor's proxy is refused: a later webhook has added that of another mesh. Else ""."""
     mesh = other_proxy(pod) if STATUS in pod.metadata.annotations else ""
     return mesh and f"the Pod would have proxies of both lictor and {mesh.title()}: remove the switch of one of them"
+
+
+def find_unclear_switch(metadata: Mapping[str, Any]) -> str:
+    """Return why a Pod without a proxy is refused: its switch is no Boolean, and may be meant to be on. Else ""."""
+    annotations = metadata.get("annotations") or {}
+    value = annotations.get(INJECT, "").strip()
+    if STATUS in annotations or value in BOOLEANS or value.lower() in _WORDS_FOR_OFF:
+        return ""
+    return f"the annotation {INJECT} must be true or false, not {value[:64]!r}"
 
 
 def decide(pod: Pod, namespace: Metadata, replacement: Replacement, inject_all: bool = False) -> InjectionDecision:

@@ -26,21 +26,27 @@ from kubernetes_controller.annotation_names import (
 from kubernetes_controller.client.objects import LimitRangeItem, Metadata, Pod
 from kubernetes_controller.other_meshes.takeover import Replacement, prepare_pod
 from kubernetes_controller.pods.annotations import Defaults, PodSettings, parse_annotations
+from kubernetes_controller.pods.container_names import (
+    GRPC_VOLUME,
+    JOIN,
+    REDIRECTION,
+    SIDECAR,
+    TEMPORARY_VOLUME,
+    TOKEN_VOLUME,
+    WAIT,
+    WAIT_FOR_REDIRECTION,
+)
+from kubernetes_controller.pods.copies import undo_copied_injection
 from kubernetes_controller.pods.probes import FIRST_PROBE_PORT, Probes, redirect_probes
 from kubernetes_controller.pods.resources import DEFAULT_RESOURCES, GATEWAY_RESOURCES, add_resources
 from kubernetes_controller.pods.transparency import BY_DEFAULT, find_obstacle
 
-SIDECAR = "lictor-proxy"
-WAIT = "lictor-wait"
-JOIN = "lictor-join"
-REDIRECTION = "lictor-redirect"
-WAIT_FOR_REDIRECTION = "lictor-wait-redirect"
 REDIRECTOR = "lictor-redirector"
-"""The DaemonSet for which that container waits."""
+"""The DaemonSet for which the container `WAIT_FOR_REDIRECTION` waits."""
 TOKEN_DIRECTORY = "/var/run/secrets/lictor"
 GRPC_DIRECTORY = "/var/run/secrets/lictor-grpc"
-_GRPC_VOLUME = {"name": "lictor-grpc", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
-_GRPC_MOUNT = {"name": "lictor-grpc", "mountPath": GRPC_DIRECTORY}
+_GRPC_VOLUME = {"name": GRPC_VOLUME, "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
+_GRPC_MOUNT = {"name": GRPC_VOLUME, "mountPath": GRPC_DIRECTORY}
 USER = 5995
 """The proxy's user ID, by which a transparent proxy's own connections are recognized."""
 INBOUND_PORT = 20000
@@ -134,9 +140,12 @@ def read_pod_settings(
 def admit(pod: Mapping[str, Any], injection: Injection, namespace: Metadata) -> tuple[dict[str, Any] | None, list[str]]:
     """Return a new Pod with its proxy, None if it stays as it is; and warnings. Raises ValueError."""
     defaults = injection.defaults
-    prepared, warnings = prepare_pod(pod, namespace, injection.replacement, defaults.inject, defaults.proxies)
-    warnings += read_pod_settings(prepared or pod, injection, namespace.labels).problems
-    return inject(prepared, injection, namespace.labels) if prepared is not None else None, warnings
+    original, warnings = undo_copied_injection(pod)
+    pod = original or pod
+    prepared, notes = prepare_pod(pod, namespace, injection.replacement, defaults.inject, defaults.proxies)
+    warnings += [*notes, *read_pod_settings(prepared or pod, injection, namespace.labels).problems]
+    injected = inject(prepared, injection, namespace.labels) if prepared is not None else None
+    return injected or original, warnings
 
 
 def inject(
@@ -202,14 +211,8 @@ def inject(
     own_volumes = volumes(EXTENDED_TOKEN_LIFETIME if settings.shared else TOKEN_LIFETIME)
     spec["volumes"] = [*(spec.get("volumes") or ()), *own_volumes, *([_GRPC_VOLUME] if settings.is_grpc else ())]
     injection.add_pull_secrets(spec)
-    add_resources(spec, pod.get("spec") or {}, injection.resources, settings.resources, injection.limit_ranges)
+    add_resources(spec, pod, injection.resources, settings.resources, injection.limit_ranges)
     return injected
-
-
-def is_injected(container: Mapping[str, Any]) -> bool:
-    """Return whether a container has the name of one that the injection adds."""
-    name = str(container.get("name"))
-    return name in (SIDECAR, WAIT, JOIN, REDIRECTION, WAIT_FOR_REDIRECTION) or name.startswith(f"{SIDECAR}-")
 
 
 def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[str, Any]:
@@ -286,8 +289,8 @@ def _login_container(injection: Injection, name: str, arguments: Sequence[str]) 
         "args": ["kubernetes", *arguments, *login],
         "env": [_field_variable(*item) for item in fields.items()],
         "volumeMounts": [
-            {"name": "lictor-token", "mountPath": TOKEN_DIRECTORY, "readOnly": True},
-            {"name": "lictor-tmp", "mountPath": "/tmp"},
+            {"name": TOKEN_VOLUME, "mountPath": TOKEN_DIRECTORY, "readOnly": True},
+            {"name": TEMPORARY_VOLUME, "mountPath": "/tmp"},
         ],
         "securityContext": _UNPRIVILEGED,
     }
@@ -337,8 +340,8 @@ def _redirect_container(settings: PodSettings, injection: Injection, probes: Pro
 def volumes(token_lifetime: int = TOKEN_LIFETIME) -> Iterator[dict[str, Any]]:
     """Yield the proxy's volumes; its token is that of the Pod's service account, and is renewed by Kubernetes."""
     token = {"serviceAccountToken": {"path": "token", "expirationSeconds": token_lifetime}}
-    yield {"name": "lictor-token", "projected": {"sources": [token]}}
-    yield {"name": "lictor-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
+    yield {"name": TOKEN_VOLUME, "projected": {"sources": [token]}}
+    yield {"name": TEMPORARY_VOLUME, "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
 
 
 def _set_upstream_variables(container: dict[str, Any], settings: PodSettings) -> None:

@@ -20,6 +20,9 @@ DEFAULT_RESOURCES = {"requests.cpu": "100m", "requests.memory": "128Mi", "limits
 GATEWAY_RESOURCES = {"requests": {"cpu": "100m", "memory": "100Mi"}}
 QUANTITY = r"\+?([0-9]{1,64}(?:\.[0-9]{0,64})?|\.[0-9]{1,64})(?:([numkMGTPE]|[KMGTPE]i)|[eE]([+-]?[0-9]{1,2}))?"
 _MI = 1 << 20
+_LIMIT_RANGER = "kubernetes.io/limit-ranger"
+"""The API server's annotation, such as `LimitRanger plugin set: cpu, memory limit for container app`."""
+_DEFAULTED = re.compile(r"[:;,] (cpu|memory)[, ]")
 _NARROW_LIMITS = {"cpu": 500, "memory": 256 * _MI}
 """Where request and limit must be close, the usual limit would reserve too much, and the usual request starve Envoy."""
 _INIT_MINIMUM = {"requests.cpu": 10, "requests.memory": 16 * _MI, "limits.cpu": 100, "limits.memory": 128 * _MI}
@@ -106,6 +109,12 @@ def _is_guaranteed(spec: Mapping[str, Any]) -> bool:
     return bool(pairs) and all(limit and request == limit for request, limit in pairs)
 
 
+def _has_default_amounts(pod: Mapping[str, Any]) -> bool:
+    """Return whether a LimitRange has filled in CPU or memory. Such a Pod is Guaranteed by nobody's choice."""
+    record = ((pod.get("metadata") or {}).get("annotations") or {}).get(_LIMIT_RANGER, "")
+    return _DEFAULTED.search(record) is not None
+
+
 def _fit(wanted: Amounts, fixed: Amounts, ranges: Sequence[LimitRangeItem]) -> dict[str, float]:
     """Return valid amounts near the `wanted` ones within the ranges; those that are `fixed` override both."""
     result: dict[str, float] = {}
@@ -132,17 +141,18 @@ def _fit(wanted: Amounts, fixed: Amounts, ranges: Sequence[LimitRangeItem]) -> d
 
 def add_resources(
     spec: dict[str, Any],
-    original: Mapping[str, Any],
+    pod: Mapping[str, Any],
     defaults: Mapping[str, str],
     annotated: Amounts,
     ranges: Sequence[LimitRangeItem],
 ) -> None:
-    """Set the resources of the containers that `spec` has and the `original` lacks. Raises ValueError."""
+    """Set the resources of the containers that `spec` has and the original `pod` lacks. Raises ValueError."""
+    original = pod.get("spec") or {}
     ranges = [item for item in ranges if item.type == "Container"]
     # As a limit, a request that is meant to be small would starve the proxy.
     requests = (key for key in annotated if key.replace("requests", "limits") not in annotated)
     is_small = any(annotated[key] < parse_amount(key, DEFAULT_RESOURCES[key]) for key in requests)
-    if _is_guaranteed(original) and not is_small:
+    if _is_guaranteed(original) and not _has_default_amounts(pod) and not is_small:
         ranges.append(LimitRangeItem(max_limit_request_ratio=dict.fromkeys(RESOURCES, 1)))
     proxy = _with_requests(_fit({key: parse_amount(key, text) for key, text in defaults.items()}, annotated, ranges))
     # Init containers that need no more than the Pod's own containers add nothing to its effective amounts.

@@ -3,10 +3,11 @@
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
-from kubernetes_controller.client.objects import Pod, Service, ServicePort
+from kubernetes_controller.client.objects import EndpointHints, Pod, Service, ServicePort
 from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.port_protocols import is_undeclared, list_likely_http
 from mesh.services.ports import MAX_PORTS
+from mesh.services.steering import NO_STEERING, InstanceSteering
 
 JOIN_TIMEOUT = 60.0
 """Seconds after which a running Pod gets the calls of another service even if its proxy has not acknowledged that.
@@ -34,6 +35,20 @@ class SelectingService(NamedTuple):
     is_ready: bool = False
     zone: str = ""
     targets: Mapping[str, int] | None = None
+    hints: EndpointHints | None = None
+
+    @property
+    def steering(self) -> InstanceSteering:
+        """How the Service steers calls to the Pod. Kubernetes does not steer those to a headless one."""
+        spec, hints = self.service.spec, self.hints or EndpointHints()
+        if spec.cluster_ip == "None":
+            return NO_STEERING
+        return InstanceSteering(
+            is_local=spec.internal_traffic_policy == "Local",
+            by_client=spec.session_affinity == "ClientIP",
+            prefers_node=bool(hints.for_nodes),
+            zones=tuple(hint.name for hint in hints.for_zones or ()),
+        )
 
 
 class PodPort(NamedTuple):
@@ -62,6 +77,7 @@ class Membership(NamedTuple):
     """False for the copy in the other namespace of a move, to which Kubernetes' addresses do not lead."""
     undeclared: tuple[int, ...] = ()
     """The Pod's ports that declare no protocol, but are likely to speak HTTP."""
+    steering: InstanceSteering = NO_STEERING
 
     @property
     def key(self) -> ServiceKey:
@@ -116,7 +132,7 @@ def choose_memberships(
         targets = ((port, _target(port, pod, selection)) for port in service.spec.ports)
         undeclared = tuple(number for port, number in targets if is_undeclared(service, port, number, opaque, pod))
         membership = Membership(name, ports, service.metadata.name, service.spec.cluster_ip, is_ready, selection.zone)
-        memberships.append(membership._replace(undeclared=undeclared))
+        memberships.append(membership._replace(undeclared=undeclared, steering=selection.steering))
     if settings.service and not memberships:
         return [without_service(pod, settings, settings.service)]
     return memberships

@@ -294,7 +294,9 @@ class PodSync:
             targets = {port.name or "": port.port or 0 for item in listings for port in item.ports or ()}
             is_ready = any(item.endpoint.ready for item in listings) or pod.metadata.key in self._stand_ins
             zone = max((item.endpoint.zone or "" for item in listings), default="")
-            yield SelectingService(service, is_ready, zone, None if service.spec.selector or not targets else targets)
+            hints = next(filter(None, (item.endpoint.hints for item in listings)), None)
+            own_targets = None if service.spec.selector or not targets else targets
+            yield SelectingService(service, is_ready, zone, own_targets, hints)
 
     def _claim_problem(self, pod: Pod, name: str) -> str:
         namespace = pod.metadata.namespace

@@ -31,12 +31,15 @@ from mesh.services.labels import (
 )
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from mesh.services.native import GRPC_NATIVE
+from mesh.services.steering import NO_STEERING, STEERING
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
 SYNCED_NODE = "k8s-sync"
 """The node of all Services that are not in the mesh."""
 SOURCE = "external-source"
+_ZONE = "topology.kubernetes.io/zone"
+"""Kubernetes copies this label of a node to its Pods since 1.35. Before, only endpoints have a known zone."""
 _PASSING = "Kubernetes health checks passing"
 
 ID = tuple[str, str]
@@ -120,6 +123,8 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         proxy["Config"][UNPRIVILEGED] = True  # It is registered with the controller's token, not with the Pod's.
     if ports:
         proxy |= {"LocalServiceAddress": "127.0.0.1", "LocalServicePort": ports[0].number}
+    if membership.steering != NO_STEERING:
+        proxy["Config"][STEERING] = msgspec.json.decode(msgspec.json.encode(membership.steering))
     if settings.metrics_port:
         proxy["Config"]["envoy_prometheus_bind_addr"] = f"0.0.0.0:{settings.metrics_port}"
     if pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled":
@@ -145,7 +150,9 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         instance["Ports"] = proxy["LocalServicePorts"] = [
             {"Name": port.name, "Port": port.number, "Default": port is ports[0]} for port in ports
         ]
-    endpoint = Endpoint(conditions=Conditions(membership.is_ready), zone=membership.zone)
+    endpoint = Endpoint(
+        conditions=Conditions(membership.is_ready), zone=membership.zone or pod.metadata.labels.get(_ZONE)
+    )
     main_meta = {**meta, MAIN_SERVICE: "true"} if membership.is_main else meta
     if settings.is_grpc:
         instance |= {"Meta": main_meta, **({"Connect": {"Native": True}} if ports else {})}

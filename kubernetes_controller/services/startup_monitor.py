@@ -5,7 +5,8 @@ from collections.abc import Callable
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod
 from kubernetes_controller.context import ControllerContext
-from kubernetes_controller.pods.injection import JOIN, REDIRECTOR, SIDECAR, WAIT, WAIT_FOR_REDIRECTION
+from kubernetes_controller.pods.container_names import JOIN, SIDECAR, WAIT, WAIT_FOR_REDIRECTION
+from kubernetes_controller.pods.injection import REDIRECTOR
 
 CHECK_INTERVAL = 3.0
 WARNING_DELAY = 10.0

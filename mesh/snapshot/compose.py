@@ -29,6 +29,7 @@ from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
+from mesh.snapshot.steering import steer_by_node
 from model.kinds import CONNECT_PROXY, ServiceKind
 from model.structs.catalog import AccessLogsConfig
 
@@ -76,7 +77,8 @@ def compose(registration: Registration, results: Results, earlier: OwnPart | Non
     draft = Draft(registration, results)
     draft.missing = own.snapshot is None
     calls = require_calls(draft, own.wanted_calls)
-    if own.snapshot is None or calls is None:
+    steered = list(steer_by_node(draft, calls.summary.by_node)) if calls is not None else []
+    if own.snapshot is None or calls is None or draft.missing:
         return Composition(None, own.dependencies.union(draft.dependencies), own)
     roots, *peers = own.snapshot.trust
     bundles = {**{bundle.peer: bundle for bundle in peers}, **calls.summary.peers}
@@ -84,6 +86,10 @@ def compose(registration: Registration, results: Results, earlier: OwnPart | Non
         "trust": (roots, *(bundle for _, bundle in sorted(bundles.items()))),
         "problems": tuple(dict.fromkeys((*own.snapshot.problems, *draft.problems, *calls.summary.problems))),
     }
+    if steered := [item for item in steered if own.snapshot.find_cluster(item[0].name) is None]:
+        known = {cluster.name: endpoints for cluster, endpoints in steered if endpoints is not None}
+        fields["clusters"] = (*own.snapshot.clusters, *(cluster for cluster, _ in steered))
+        fields["endpoints"] = own.snapshot.endpoints | known
     snapshot = TransparentSnapshot(**fields, calls=calls)
     return Composition(snapshot, own.dependencies.union(draft.dependencies), own, own.peer_paths)
 

@@ -17,6 +17,7 @@ from mesh.policies.authorization import Rule
 from mesh.policies.rules import rules_of
 from mesh.requests import Part
 from mesh.services.native import is_grpc_program
+from mesh.services.steering import NO_STEERING, InstanceSteering, read_steering
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.services.upstream_settings import with_upstreams
 from mesh.snapshot.endpoints import (
@@ -369,6 +370,14 @@ class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):
         return reply.chain
 
 
+class SteeredEndpoint(Part, frozen=True):
+    """An endpoint with the address of its node, and with what its Kubernetes Service says about it."""
+
+    endpoint: Endpoint
+    node_address: str
+    settings: InstanceSteering
+
+
 class Instances(Part, frozen=True):
     """The endpoints of a service's instances and other data; `endpoints` is None while they are unknown.
 
@@ -413,6 +422,8 @@ class Instances(Part, frozen=True):
     wake_timeout: int = 0
     handshake_delay: int = 0
     has_grpc_programs: bool = False
+    steering: tuple[SteeredEndpoint, ...] = ()
+    """All endpoints if a Service steers the calls to some of them, else none."""
 
 
 class Endpoints(Dependency[Instances], frozen=True):
@@ -472,6 +483,7 @@ class Endpoints(Dependency[Instances], frozen=True):
             handshake_delay=timeout and handshake_delay(services),
             has_grpc_programs=any(map(is_grpc_program, services)),
             places=self._localities(rows),
+            steering=self._steering(rows),
             direct=direct_addresses(dialed),
             direct_indexes=direct_indexes(dialed),
             pods=pod_addresses(services),
@@ -493,6 +505,16 @@ class Endpoints(Dependency[Instances], frozen=True):
             callers=allowed_callers_by_namespace(meta) if metas else (),
             peer_has_namespaces=meta.has_namespaces,
         )
+
+    def _steering(self, rows: Sequence[CheckServiceNode]) -> tuple[SteeredEndpoint, ...]:
+        if self.peer or self.wan or all(read_steering(row.service) == NO_STEERING for row in rows):
+            return ()
+        steered = (
+            SteeredEndpoint(endpoint, row.node.address if row.node is not None else "", read_steering(row.service))
+            for row in rows
+            if (endpoint := endpoint_of(row, self.wan, self.only_passing, self.port)) is not None
+        )
+        return tuple(sorted(steered, key=lambda item: (item.endpoint.address, item.endpoint.port)))
 
     def _localities(self, rows: Iterable[CheckServiceNode]) -> tuple[tuple[Endpoint, Locality], ...]:
         localities = {

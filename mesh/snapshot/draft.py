@@ -140,7 +140,8 @@ class Draft:
 
     def __init__(self, registration: Registration, results: Results, is_shared: bool = False) -> None:
         """`is_shared`: the parts are for many proxies, and the registration has only what those have in common."""
-        self._is_shared = is_shared
+        self.is_shared = is_shared
+        """Whether it is for the calls that transparent proxies share, and so for no proxy in particular."""
         self.registration = registration
         self.service = registration.service
         self.datacenter = registration.datacenter
@@ -194,13 +195,13 @@ class Draft:
 
     def ask(self, fact: CallerFact[T]) -> T:
         """Return the answer to a question about the proxy."""
-        answer = self.require(fact) if self._is_shared else None
+        answer = self.require(fact) if self.is_shared else None
         return fact.answer(self.service, self.registration.locality) if answer is None else answer
 
     @property
     def namespace(self) -> Stored:
         """That of the proxy."""
-        return self.ask(OwnNamespace()) if self._is_shared else self.service.namespace
+        return self.ask(OwnNamespace()) if self.is_shared else self.service.namespace
 
     def is_own(self, namespace: str) -> bool:
         """Return whether that is the name of the proxy's namespace."""

@@ -186,6 +186,14 @@ class Balancing(Part, frozen=True):
     hash_on: tuple[HashPolicy, ...] = ()
 
 
+class InstanceSelection(Part, frozen=True):
+    """The subset and the named port of a service; see the dependency `Endpoints`."""
+
+    filter: str = ""
+    only_passing: bool = False
+    port: str = ""
+
+
 class Cluster(Part, frozen=True):
     """Instances that are called in the same way.
 
@@ -240,6 +248,8 @@ class Cluster(Part, frozen=True):
     """Seconds after which an HTTP connection takes no further requests; 0 for no limit."""
     relays_to: tuple[WeightedCluster, ...] = ()
     """For "internal": the clusters to which its listener relays the bytes. The snapshot does not list that listener."""
+    by_node: InstanceSelection | None = None
+    """Set if each proxy takes other ones of these instances, by its node; see `mesh.snapshot.steering`."""
 
     @property
     def service_label(self) -> str:

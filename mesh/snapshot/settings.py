@@ -13,6 +13,7 @@ from mesh import telemetry_socket
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.ranges import MAX_MILLISECONDS
 from mesh.services.pod_addresses import POD_ADDRESS
+from mesh.services.steering import STEERING
 from model.go.booleans import parse_boolean
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_unspecified
@@ -34,6 +35,7 @@ PROXY_KEYS = (
     *("envoy_ready_bind_addr", "envoy_stats_tags", "envoy_stats_flush_interval", "envoy_stats_config_json"),
     *("envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json"),
     *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING, CONNECT_FROM_LOCALHOST, POD_ADDRESS),
+    STEERING,
     *("envoy_gateway_bind_tagged_addresses", "envoy_gateway_bind_addresses", "envoy_gateway_no_default_bind"),
     *("envoy_mesh_gateway_bind_tagged_addresses", "envoy_mesh_gateway_bind_addresses"),
     *("mesh_gateway", "envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),

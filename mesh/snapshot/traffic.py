@@ -58,6 +58,7 @@ from mesh.snapshot.route_filters import (
     pin_shares,
 )
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
+from mesh.snapshot.steering import is_steered, steer_cluster
 from model.go.durations import SECOND
 from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, stored
@@ -497,6 +498,9 @@ class _ChainTranslator:
         if endpoints == () and not self._is_relay and (external := find_host(self._draft, target)) is not None:
             called = ExternalTarget(external, target, self._port_of(target), self._options.dialed)
             cluster = external_cluster(self._draft, cluster, called, self._trust_domain)
+        elif is_steered(self._draft, instances):
+            cluster, steered = steer_cluster(self._draft, cluster, instances, target.subset, self._port_of(target))
+            endpoints = endpoints if steered is instances.endpoints else steered
         self._draft.add_cluster(cluster, endpoints)
 
     def _max_connection_age(self, target: DiscoveryTarget) -> int:

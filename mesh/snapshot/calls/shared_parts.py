@@ -69,6 +69,8 @@ class Summary(NamedTuple):
     problems: tuple[str, ...] = ()
     clusters: Mapping[str, str] = {}
     """The name of the first cluster of each service, by its label."""
+    by_node: tuple[Cluster, ...] = ()
+    """The clusters whose endpoints each proxy chooses itself."""
 
 
 class Outline(msgspec.Struct, frozen=True, eq=False, weakref=True):

@@ -262,6 +262,7 @@ class _CallsComposer:
             peers={name: bundle for part in parts for name, bundle in part.peers.items()},
             problems=tuple(dict.fromkeys(problem for part in parts for problem in part.problems)),
             clusters=first_clusters,
+            by_node=tuple(cluster for cluster in clusters.values() if cluster.by_node is not None),
         )
         endpoints = _merge_endpoints(part.endpoints for part in parts)
         return Calls(summary, Outline(listeners, routes, clusters, name_servers), endpoints)

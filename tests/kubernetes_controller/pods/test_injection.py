@@ -13,7 +13,8 @@ import pytest
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.flags import Flags
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch, read_pod_settings
+from kubernetes_controller.pods.container_names import JOIN, SIDECAR, WAIT
+from kubernetes_controller.pods.injection import Injection, inject, json_patch, read_pod_settings
 from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
 from tests.kubernetes_controller.pods.samples import INJECTION, pod
 

@@ -9,7 +9,8 @@ import pytest
 
 from kubernetes_controller.client.objects import LimitRangeItem
 from kubernetes_controller.manifests.values import InvalidValue, Values
-from kubernetes_controller.pods.injection import SIDECAR, inject, proxy_container
+from kubernetes_controller.pods.container_names import SIDECAR
+from kubernetes_controller.pods.injection import inject, proxy_container
 from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
 from kubernetes_controller.pods.resources import parse_amount, parse_resources, pod_amounts
 from tests.kubernetes_controller.pods.samples import INJECTION, pod

@@ -10,7 +10,8 @@ import pytest
 from kubernetes_controller.annotation_names import STATUS, TRANSPARENT, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.injection import REDIRECTION, inject
+from kubernetes_controller.pods.container_names import REDIRECTION
+from kubernetes_controller.pods.injection import inject
 from kubernetes_controller.pods.transparency import BY_DEFAULT, can_default_to_transparent, describe_exception
 from tests.kubernetes_controller.pods.samples import INJECTION, pod
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kubernetes_controller.client.objects import Metadata, Pod
-from kubernetes_controller.pods.injection import JOIN, WAIT
+from kubernetes_controller.pods.container_names import JOIN, WAIT
 from kubernetes_controller.services.startup_monitor import (
     CHECK_INTERVAL,
     WARNING_DELAY,

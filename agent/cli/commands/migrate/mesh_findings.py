@@ -18,15 +18,8 @@ from kubernetes_controller.documents.offline import compile_offline
 from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS, group_by_class
 from kubernetes_controller.other_meshes import switches, takeover
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.injection import (
-    INBOUND_PORT,
-    RESERVED_PORTS,
-    USER,
-    Injection,
-    admit,
-    is_injected,
-    read_pod_settings,
-)
+from kubernetes_controller.pods.container_names import is_injected
+from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, admit, read_pod_settings
 from kubernetes_controller.pods.offline_injection import POD_PATHS
 from kubernetes_controller.pods.resources import pod_amounts
 from kubernetes_controller.pods.transparency import forbidding_level

@@ -9,7 +9,8 @@ from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from kubernetes_controller.client.objects import LimitRangeItem, LimitRangeSpec, Metadata, Pod
 from kubernetes_controller.other_meshes.switches import MESHES
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.injection import SIDECAR, Injection, admit, is_injected
+from kubernetes_controller.pods.container_names import SIDECAR, is_injected
+from kubernetes_controller.pods.injection import Injection, admit
 from kubernetes_controller.pods.resources import DEFAULT_RESOURCES, RESOURCES, format_amount, parse_amount, pod_amounts
 
 _Object = Mapping[str, Any]
