@@ -3,11 +3,13 @@
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from kubernetes_controller.client.objects import EndpointHints, Pod, Service, ServicePort
 from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.port_protocols import is_undeclared, list_likely_http
 from mesh.services.ports import MAX_PORTS
-from mesh.services.steering import NO_STEERING, InstanceSteering
+from mesh.services.service_steering import NO_STEERING, InstanceSteering
 
 JOIN_TIMEOUT = 60.0
 """Seconds after which a running Pod gets the calls of another service even if its proxy has not acknowledged that.
@@ -36,19 +38,6 @@ class SelectingService(NamedTuple):
     zone: str = ""
     targets: Mapping[str, int] | None = None
     hints: EndpointHints | None = None
-
-    @property
-    def steering(self) -> InstanceSteering:
-        """How the Service steers calls to the Pod. Kubernetes does not steer those to a headless one."""
-        spec, hints = self.service.spec, self.hints or EndpointHints()
-        if spec.cluster_ip == "None":
-            return NO_STEERING
-        return InstanceSteering(
-            is_local=spec.internal_traffic_policy == "Local",
-            by_client=spec.session_affinity == "ClientIP",
-            prefers_node=bool(hints.for_nodes),
-            zones=tuple(hint.name for hint in hints.for_zones or ()),
-        )
 
 
 class PodPort(NamedTuple):
@@ -88,6 +77,20 @@ class Membership(NamedTuple):
     def only_calls(self) -> bool:
         """Whether the Pod has the service's name without getting its calls, as from an account with that name."""
         return not (self.kubernetes_service or self.is_ready)
+
+
+def compose_steering(service: Service, hints: EndpointHints | None, pod: Pod) -> InstanceSteering:
+    """Return how a Service steers calls to a Pod. Kubernetes does not steer those to a headless one."""
+    hints = hints or EndpointHints()
+    steering = InstanceSteering(
+        is_local=service.spec.internal_traffic_policy == "Local",
+        by_client=service.spec.session_affinity == "ClientIP",
+        prefers_node=bool(hints.for_nodes),
+        zones=tuple(hint.name for hint in hints.for_zones or ()),
+    )
+    if service.spec.cluster_ip == "None" or steering == NO_STEERING:
+        return NO_STEERING
+    return replace(steering, node_address=pod.status.host_ip)
 
 
 def choose_memberships(
@@ -132,7 +135,8 @@ def choose_memberships(
         targets = ((port, _target(port, pod, selection)) for port in service.spec.ports)
         undeclared = tuple(number for port, number in targets if is_undeclared(service, port, number, opaque, pod))
         membership = Membership(name, ports, service.metadata.name, service.spec.cluster_ip, is_ready, selection.zone)
-        memberships.append(membership._replace(undeclared=undeclared, steering=selection.steering))
+        steering = compose_steering(service, selection.hints, pod)
+        memberships.append(membership._replace(undeclared=undeclared, steering=steering))
     if settings.service and not memberships:
         return [without_service(pod, settings, settings.service)]
     return memberships

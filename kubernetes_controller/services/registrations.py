@@ -31,7 +31,7 @@ from mesh.services.labels import (
 )
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from mesh.services.native import GRPC_NATIVE
-from mesh.services.steering import NO_STEERING, STEERING
+from mesh.services.service_steering import NO_STEERING, STEERING
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 

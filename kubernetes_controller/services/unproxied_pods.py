@@ -8,16 +8,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+import msgspec
+
 from kubernetes_controller.annotation_names import IGNORE, STATUS
 from kubernetes_controller.client.informer import Index, Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
 from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.backends import Ports
+from kubernetes_controller.services.memberships import compose_steering
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Registrations, external_registration
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.ports import MAX_PORTS
+from mesh.services.service_steering import NO_STEERING, STEERING
 from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME, UNPROXIED
 
 
@@ -86,7 +90,7 @@ def instance_registrations(
             "Service": name,
             "Address": target.address,
             "Port": number,
-            "Meta": _compose_metadata(service, target.pod),
+            "Meta": _compose_metadata(service, target),
             "TaggedAddresses": tagged,
         }
         if len(ports) > 1 or default.name in named:
@@ -101,10 +105,16 @@ def instance_registrations(
     return result
 
 
-def _compose_metadata(service: Service, pod: Pod | None) -> dict[str, str]:
-    origin = {KUBERNETES_NAMESPACE: service.metadata.namespace, SERVICE_NAME: service.metadata.name}
-    if pod is None:
+def _describe_origin(service: Service) -> dict[str, str]:
+    return {KUBERNETES_NAMESPACE: service.metadata.namespace, SERVICE_NAME: service.metadata.name}
+
+
+def _compose_metadata(service: Service, target: UnproxiedEndpoint) -> dict[str, str]:
+    origin = _describe_origin(service)
+    if (pod := target.pod) is None:
         return origin
+    if (steering := compose_steering(service, target.endpoint.hints, pod)) != NO_STEERING:
+        origin[STEERING] = msgspec.json.encode(steering).decode()
     labels = sorted(pod.metadata.labels.items())[: MAX_PAIRS - len(origin) - 1]
     return {**{metadata_key(label): value for label, value in labels}, **origin, WORKLOAD: pod.workload}
 
@@ -124,7 +134,7 @@ def registry_registrations(service: Service, targets: Sequence[UnproxiedEndpoint
     result: Registrations = {}
     for address in addresses:
         instance = {"ID": f"{name}.{namespace}.svc-{address}", "Service": REGISTRY, "Address": address}
-        result |= external_registration({**instance, "Meta": _compose_metadata(service, None)}, namespace, True)
+        result |= external_registration({**instance, "Meta": _describe_origin(service)}, namespace, True)
     return result
 
 

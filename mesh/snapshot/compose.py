@@ -28,8 +28,8 @@ from mesh.snapshot.peer_paths import PeerPaths
 from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
+from mesh.snapshot.service_steering import steer_by_node
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
-from mesh.snapshot.steering import steer_by_node
 from model.kinds import CONNECT_PROXY, ServiceKind
 from model.structs.catalog import AccessLogsConfig
 

@@ -17,7 +17,7 @@ from mesh.policies.authorization import Rule
 from mesh.policies.rules import rules_of
 from mesh.requests import Part
 from mesh.services.native import is_grpc_program
-from mesh.services.steering import NO_STEERING, InstanceSteering, read_steering
+from mesh.services.service_steering import NO_STEERING, InstanceSteering, read_steering
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.services.upstream_settings import with_upstreams
 from mesh.snapshot.endpoints import (
@@ -371,10 +371,9 @@ class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):
 
 
 class SteeredEndpoint(Part, frozen=True):
-    """An endpoint with the address of its node, and with what its Kubernetes Service says about it."""
+    """An endpoint with what its Kubernetes Service says about it."""
 
     endpoint: Endpoint
-    node_address: str
     settings: InstanceSteering
 
 
@@ -510,7 +509,7 @@ class Endpoints(Dependency[Instances], frozen=True):
         if self.peer or self.wan or all(read_steering(row.service) == NO_STEERING for row in rows):
             return ()
         steered = (
-            SteeredEndpoint(endpoint, row.node.address if row.node is not None else "", read_steering(row.service))
+            SteeredEndpoint(endpoint, read_steering(row.service))
             for row in rows
             if (endpoint := endpoint_of(row, self.wan, self.only_passing, self.port)) is not None
         )

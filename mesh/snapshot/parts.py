@@ -249,7 +249,7 @@ class Cluster(Part, frozen=True):
     relays_to: tuple[WeightedCluster, ...] = ()
     """For "internal": the clusters to which its listener relays the bytes. The snapshot does not list that listener."""
     by_node: InstanceSelection | None = None
-    """Set if each proxy takes other ones of these instances, by its node; see `mesh.snapshot.steering`."""
+    """Set if each proxy takes other ones of these instances, by its node; see `mesh.snapshot.service_steering`."""
 
     @property
     def service_label(self) -> str:

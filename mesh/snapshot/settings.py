@@ -13,7 +13,7 @@ from mesh import telemetry_socket
 from mesh.proxy_code import UNPRIVILEGED
 from mesh.ranges import MAX_MILLISECONDS
 from mesh.services.pod_addresses import POD_ADDRESS
-from mesh.services.steering import STEERING
+from mesh.services.service_steering import STEERING
 from model.go.booleans import parse_boolean
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_unspecified

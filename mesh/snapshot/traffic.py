@@ -57,8 +57,8 @@ from mesh.snapshot.route_filters import (
     compose_regex_rewrite,
     pin_shares,
 )
+from mesh.snapshot.service_steering import is_steered, steer_cluster
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
-from mesh.snapshot.steering import is_steered, steer_cluster
 from model.go.durations import SECOND
 from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, stored

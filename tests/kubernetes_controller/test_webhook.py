@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kubernetes_controller.annotation_names import INJECT
 from kubernetes_controller.client.objects import Metadata
 from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.webhook import AdmissionRequest, review_entry, review_pod
@@ -15,10 +16,20 @@ from kubernetes_controller.webhook import AdmissionRequest, review_entry, review
 INJECTION = Injection(image="lictor", servers="a")
 
 
-@pytest.mark.parametrize("pod", [{}, {"metadata": 5}, {"metadata": None, "spec": {"containers": {}}}, {"spec": []}])
-def test_an_unreadable_pod_is_admitted(pod: dict[str, Any]) -> None:
-    response = review_pod(AdmissionRequest("u", object=pod), INJECTION, Metadata())
-    assert response["uid"] == "u" and response["allowed"] is True
+@pytest.mark.parametrize(
+    "spec", [[], {"containers": {"a": 1}}, {"containers": [{"name": "a", "resources": {"limits": {"cpu": "1e102"}}}]}]
+)
+def test_an_unreadable_pod_is_refused_if_it_should_have_a_proxy(spec: Any) -> None:
+    request = AdmissionRequest("u", object={"metadata": {}, "spec": spec})
+    assert review_pod(request, INJECTION, Metadata()) == {"uid": "u", "allowed": True}
+    response = review_pod(request, INJECTION, Metadata(labels={INJECT: "true"}))
+    assert not response["allowed"] and "cannot add its proxy" in response["status"]["message"]
+
+
+@pytest.mark.parametrize(("value", "is_allowed"), [("yes", False), ("enabled", False), ("off", True), ("0", True)])
+def test_a_switch_that_may_mean_on_does_not_leave_a_pod_without_a_proxy(value: str, is_allowed: bool) -> None:
+    pod = {"metadata": {"annotations": {INJECT: value}}, "spec": {"containers": [{"name": "web"}]}}
+    assert review_pod(AdmissionRequest("u", object=pod), INJECTION, Metadata())["allowed"] is is_allowed
 
 
 def test_a_pod_gets_its_proxy_and_warnings_for_invalid_settings() -> None:

@@ -1,17 +1,22 @@
 """Ingresses are served as their specification says, and never more openly than their annotations ask."""
 
+import copy
 import json
 import re
 from typing import Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST
 from agent.cli.commands.migrate.mesh_findings import review_objects
-from kubernetes_controller.gateways.ingress.annotations import review_annotations
+from kubernetes_controller.gateways.ingress.annotations import WAIVER, Effect, find_effect
 from kubernetes_controller.gateways.ingress.hosts import SHARED_HOSTS
+from kubernetes_controller.gateways.ingress.tolerance import TOLERATED
 from kubernetes_controller.gateways.objects import CONTROLLER
 from mesh.entries.api_gateways import hosts_of
+from mesh.explain.requests import Request, matches
 from mesh.hosts import ANY, common_hosts, most_specific_listener
 from mesh.snapshot.gateway_routes import has_consul_order, ranked_matches
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
@@ -63,9 +68,7 @@ def ask(synced: Synced, url: str) -> str:
             for common in common_hosts(name, hosts_of(route)):
                 by_host.setdefault(common, []).extend(ranked_matches(route, has_consul_order([route])))
     for _, match, rule in sorted(by_host.get(most_specific_listener(host, by_host), ()), key=lambda item: item[0]):
-        is_below = match.path_below and f"{path}/".startswith(f"{match.path_below.rstrip('/')}/")
-        has_path = is_below or path == match.path_exact or re.fullmatch(match.path_regex, path)
-        if has_path and all(re.fullmatch(header.regex, authority) for header in match.headers):
+        if matches(match, Request(path, headers={"host": authority})):
             return "308" if rule.filters.redirect else rule.services[0].name.partition(".")[0] or "500"
     return "404"
 
@@ -93,7 +96,7 @@ def test_a_default_backend_gets_the_other_requests_but_none_for_another_namespac
 def test_a_path_without_a_type_is_a_prefix_except_in_istio(name: str, below: str) -> None:
     rules = (f"- ImplementationSpecific {rule}" for rule in ("/a a", "/b/* b", "/c(/|$)(.*) c"))
     synced = sync(ingress("one", *rules, ingressClassName=name))
-    assert [ask(synced, f"http://x{path}") for path in ("/a", "/a/1", "/b/1", "/c/")] == ["a", below, "b", "404"]
+    assert [ask(synced, f"http://x{path}") for path in ("/a", "/a/1", "/b/1", "/c/")] == ["a", below, "b", "500"]
     assert "spec.rules[2].http.paths[0].path is not served" in synced.events["one"]
 
 
@@ -177,14 +180,124 @@ def test_an_ingress_for_https_only_redirects_and_a_canary_is_not_served() -> Non
         (f"{NGINX}/cors-allow-origin=*", "ignored"),
         (f"{NGINX}/proxy-body-size=8m", "ignored"),
         ("alb.ingress.kubernetes.io/scheme=internet-facing", "ignored"),
+        (f"{NGINX}/proxy-read-timeout=60", "ignored"),
+        (f"{NGINX}/ssl-redirect=false", "ignored"),
+        (f"{NGINX}/enable-rewrite-log=true", "ignored"),
+        (f"{NGINX}/proxy-ssl-verify=on", "unknown"),
+        (f"{NGINX}/backend-protocol=FCGI", "unknown"),
+        (f"{NGINX}/limit-rps=5", "unknown"),
         ("cert-manager.io/cluster-issuer=a", ""),
         ("example.com/author=a", ""),
     ],
 )
 def test_annotations_of_other_controllers_close_or_are_reported(setting: str, effect: str) -> None:
     name, _, value = setting.partition("=")
-    found = review_annotations({name: value})
-    assert (found.restricting, found.ignored) == ([name] * (effect == "closes"), [name] * (effect == "ignored"))
+    expected = {"closes": Effect.RESTRICTS, "ignored": Effect.HARMLESS, "": Effect.NONE, "unknown": Effect.UNKNOWN}
+    assert find_effect(name, value) == expected[effect]
+
+
+def nginx(item: Object, **annotations: str) -> Object:
+    return annotated(item, {f"{NGINX}/{name.replace('_', '-')}": value for name, value in annotations.items()})
+
+
+@pytest.mark.parametrize(
+    ("rule", "annotations", "closed", "served"),
+    [
+        ("ImplementationSpecific /admin(/|$)(.*) b", {"use_regex": "true"}, "/admin /ADMIN/users", "/administrator"),
+        ("ImplementationSpecific /v[0-9]+/secret b", {"use_regex": "true"}, "/v12/secret/a", "/v12/public /video"),
+        ("ImplementationSpecific /admin(?!/x) b", {"use_regex": "true"}, "/admin/a", "/other"),  # Not in RE2.
+        ("ImplementationSpecific /img/*.jpg b", {}, "/img/a.jpg", "/img/a.png"),
+        ("Prefix /c++ b", {}, "/c++/a", "/css"),
+        ("Prefix /metrics a", {"rewrite_target": "/"}, "/metrics /METRICS /metrics.json", "/metric"),
+        ("Prefix /metrics a", {"permanent_redirect": "https://x.test/"}, "/metrics/a", "/metrics.json"),
+        ("ImplementationSpecific /metrics nosuch", {}, "/metrics /metrics.json", "/Metrics"),
+        ("Prefix /app a", {"app_root": "/app"}, "/", "/app /other"),
+        ("Prefix /new a", {"brand_new": "true"}, "/new/a", "/news"),
+        ("Prefix /same a", {"rewrite_target": "/same"}, "", "/same/a /SAME"),
+        ("ImplementationSpecific /api/.+ a", {"use_regex": "true"}, "", "/api/a"),  # Its requests reach their backend.
+    ],
+)
+def test_a_path_that_is_not_served_keeps_its_place(rule, annotations, closed, served) -> None:
+    synced = sync(ingress("one", "x.test Prefix / a"), nginx(ingress("two", f"x.test {rule}"), **annotations))
+    expected = dict.fromkeys(closed.split(), "500") | dict.fromkeys(served.split(), "a")
+    assert {path: ask(synced, f"http://x.test{path}") for path in expected} == expected
+    assert "two" in synced.events or not closed
+
+
+def test_among_expressions_the_longest_path_wins() -> None:
+    pattern = nginx(ingress("one", "x.test ImplementationSpecific /a/(.*) a"), rewrite_target="/$1")
+    synced = sync(pattern, ingress("two", "x.test Prefix /a/longer b", "x.test Prefix /a/b b", "x.test Prefix / c"))
+    paths = {"/a/longer?q": "b", "/a/longer/1": "b", "/a/b": "500", "/a/other": "500", "/A/LONGER": "500", "/b": "c"}
+    assert {path: ask(synced, f"http://x.test{path}") for path in paths} == paths
+
+
+@pytest.mark.parametrize("name", ["auth-url", "rewrite-target", "brand-new"])
+def test_a_waiver_on_the_ingress_or_its_class_opens_the_paths(name: str) -> None:
+    own, waiver = {f"{NGINX}/{name}": "/b"}, {WAIVER: f"other, {NGINX}/{name}"}
+    served = ingress("one", "x.test Prefix /a a")
+    closed = sync(annotated(served, own))
+    assert ask(closed, "http://x.test/a") == "500"
+    assert all(text in closed.events["one"] for text in (name, "x.test/a", WAIVER))
+    assert ask(sync(annotated(served, own | waiver)), "http://x.test/a") == "a"
+    assert ask(sync(annotated(served, own), **waiver), "http://x.test/a") == "a"
+
+
+def test_an_upgrade_tolerates_only_the_unknown_annotations_that_it_finds() -> None:
+    old = nginx(ingress("old", "x.test Prefix /old a"), limit_rps="5")
+    service = sync(old).api.bodies[-1]
+    assert ask(sync(old, service), "http://x.test/old") == "500"
+    del service["metadata"]["annotations"][TOLERATED], service["metadata"]["annotations"]["lictor.io/applied"]
+    upgraded = sync(old, service)
+    assert ask(upgraded, "http://x.test/old") == "a" and WAIVER in upgraded.events["old"]
+    service, new = upgraded.api.bodies[-1], nginx(ingress("new", "x.test Prefix /new a"), limit_rps="5")
+    assert [ask(sync(old, new, service), f"http://x.test/{name}") for name in ("old", "new")] == ["a", "500"]
+    assert ask(sync(nginx(old, limit_rps="5", limit_rpm="9"), service), "http://x.test/old") == "500"
+
+
+_PATHS = "/", "/a", "/a/", "/a/b", "/a/b/c", "/ab", "/A", "/b", "/b/1", "/a.php", "/c"
+_RULES = st.tuples(
+    st.sampled_from(["Exact", "Prefix", "ImplementationSpecific"]),
+    st.sampled_from(["/", "/a", "/a/b", "/a/*", "/a(/|$)(.*)", "/b/[0-9]"]),
+    st.sampled_from(["a", "b", "nosuch"]),
+)
+_ANNOTATIONS = "auth-url=a rewrite-target=/ permanent-redirect=/ ssl-redirect=true use-regex=true app-root=/a"
+_INGRESSES = st.tuples(_RULES, st.sets(st.sampled_from(_ANNOTATIONS.split()), max_size=2))
+
+
+def make_unknown(item: Object):
+    """Yield copies of an Ingress with one path, in each of which one field has a name or a value that nobody knows."""
+    for change in (
+        lambda path: path.update(pathType="Unknown"),
+        lambda path: path.update(path=path["path"] + "(?<unknown", pathType="ImplementationSpecific"),
+        lambda path: path.update(backend={"unknown": {}}),
+        lambda path: path["backend"]["service"].update(name="unknown"),
+        lambda path: path["backend"]["service"].update(port={"unknown": 80}),
+    ):
+        changed = copy.deepcopy(item)
+        change(changed["spec"]["rules"][0]["http"]["paths"][0])
+        yield changed
+    annotations = item["metadata"]["annotations"]
+    for name in annotations:
+        others = {key: value for key, value in annotations.items() if key != name}
+        yield annotated(item, {**others, f"{NGINX}/unknown": annotations[name]})
+        yield annotated(item, {**others, name: "unknown"})
+    yield annotated(item, {**annotations, f"{NGINX}/unknown": "true"})
+
+
+@settings(max_examples=400, deadline=None)
+@given(st.lists(_INGRESSES, min_size=1, max_size=3))
+def test_making_a_field_unknown_admits_no_request_that_was_refused(drawn) -> None:
+    def list_admitted(*items: Object) -> set[str]:
+        synced = sync(*items, ingress("root", "x.test Prefix / c"))
+        return {path for path in _PATHS if not ask(synced, f"http://x.test{path}").isdigit()}
+
+    first, *others = (
+        nginx(ingress(f"i{number}", f"x.test {' '.join(rule)}"), **dict(item.split("=") for item in annotations))
+        for number, (rule, annotations) in enumerate(drawn)
+    )
+    admitted = list_admitted(first, *others)
+    for changed in make_unknown(first):
+        assert list_admitted(changed, *others) <= admitted, changed
 
 
 @pytest.mark.parametrize(
@@ -236,3 +349,10 @@ def test_migrate_check_lists_only_what_would_change() -> None:
     assert any(re.fullmatch("1 not checked, .*: shop/two", item.text) for item in review.findings)
     findings = review_objects([service, annotated(ours, LOGIN)]).findings
     assert ["auth-url" in item.text for item in findings if item.level == MUST] == [True]
+
+
+def test_migrate_check_names_each_closed_path() -> None:
+    service = document("Service", "a", "ports: [{name: web, port: 80}]")
+    rewritten = nginx(ingress("one", "x.test Prefix / a", "x.test Prefix /metrics a"), rewrite_target="/")
+    (finding,) = (x for x in review_objects([ingress_class(), service, rewritten]).findings if x.level == MUST)
+    assert "rewrite-target]" in finding.text and "closed: x.test/metrics." in finding.text

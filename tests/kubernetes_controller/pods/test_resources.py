@@ -39,6 +39,15 @@ def bounds(container: Any, name: str = "cpu") -> tuple[str | None, ...]:
     return tuple(container["resources"].get(bound, {}).get(name) for bound in ("requests", "limits"))
 
 
+@pytest.mark.parametrize(("defaulted", "limit"), [("cpu, memory", "1024Mi"), ("ephemeral-storage", "256Mi")])
+def test_the_defaults_of_a_limit_range_are_no_wish_to_be_guaranteed(defaulted: str, limit: str) -> None:
+    asked = pod(connect_inject="true")
+    record = f"LimitRanger plugin set: {defaulted} request for container web; {defaulted} limit for container web"
+    asked["metadata"]["annotations"]["kubernetes.io/limit-ranger"] = record
+    asked["spec"] = {"containers": [{"name": "web", "resources": GUARANTEED}]}
+    assert bounds(sidecar(inject(asked, INJECTION)["spec"]), "memory")[1] == limit
+
+
 @pytest.mark.parametrize(
     ("key", "quantity", "amount"),
     [

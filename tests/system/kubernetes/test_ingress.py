@@ -27,6 +27,29 @@ Object = dict[str, Any]
 ISTIO, NETWORKING = "networking.istio.io/v1", "networking.k8s.io/v1"
 SERVER, CLIENT, STRANGER = (create_authority(time.time(), 9) for _ in range(3))
 """Certificates that sign themselves."""
+NGINX = "nginx.ingress.kubernetes.io"
+ECHO = """
+import http.server, ssl, sys, tempfile
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        addresses = self.headers["X-Forwarded-For"], self.headers["X-Real-IP"]
+        body = f"{self.requestline.split()[1]} {'forged' if len(set(addresses)) > 1 else 'true'}".encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+server, context = http.server.ThreadingHTTPServer(("", 8443), Handler), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+with tempfile.NamedTemporaryFile("w") as file:
+    print(sys.argv[1], file=file, flush=True)
+    context.load_cert_chain(file.name)
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
+"""
+"""A program with TLS, which responds with the path, and with whether the headers agree on the client's address."""
 
 
 def item(version: str, kind: str, path: str, annotations: Object | None = None, **fields: Any) -> Object:
@@ -71,10 +94,10 @@ def certificate(path: str) -> Object:
 def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """Kubernetes with lictor in the place of Istio, and two applications."""
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
-    images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)]}
+    images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)], "echo": [sys.executable, "-c", ECHO]}
     with ControlPlane(tmp_path_factory.mktemp("ingress"), images) as found:
         apply(found, definition("Gateway"), definition("VirtualService"))
-        found.apply(manifests("-servers=1", "-controllers=1", "-replace=istio"))
+        found.apply(manifests("-servers=1", "-controllers=1", "-replace=istio", "-api-gateway-replicas=1"))
         rolled_out(found, "deployment", "lictor-controller", "lictor")
         apply(found, *application("meshed"), *application("plain"))
         yield found
@@ -92,7 +115,7 @@ def fetch(address: str, url: str, identity: Path | None = None, server_name: str
             if identity is not None:
                 context.load_cert_chain(identity)
             connection.sock = context.wrap_socket(connection.sock, server_hostname=server_name or host)
-        connection.request("GET", f"/{path}")
+        connection.request("GET", f"/{path}", headers={"X-Forwarded-For": "10.1.2.3", "X-Real-IP": "10.3.2.1"})
         response = connection.getresponse()
         return response.read().decode() if response.status == 200 else str(response.status)
     except OSError:
@@ -196,3 +219,49 @@ def test_ingresses_are_served(kubernetes: ControlPlane) -> None:
     assert "auth-url] may restrict access" in kubernetes.kubectl("get", "events", "-n", "plain") and not status(
         "theirs"
     )
+
+
+def serve(kubernetes: ControlPlane, *rules: tuple[str, str, str, Object]) -> str:
+    """Apply an Ingress for each namespace, URL, Service and annotations; returns the address of their gateway."""
+    apply(kubernetes, item(NETWORKING, "IngressClass", "other", spec={"controller": "lictor.io/gateways"}))
+    for namespace, url, service, annotations in rules:
+        host, _, path = url.partition("/")
+        backend = {"service": {"name": service, "port": {"name": "main"}}}
+        paths = [{"path": f"/{path}", "pathType": "ImplementationSpecific", "backend": backend}]
+        spec = {"ingressClassName": "other", "rules": [{"host": host, "http": {"paths": paths}}]}
+        name = f"{namespace}/{host}-{len(path)}"
+        apply(kubernetes, item(NETWORKING, "Ingress", name, annotations, spec=spec))
+    words = "ingress", name.partition("/")[2], "-n", namespace
+    return kubernetes.until(lambda: kubernetes.get(*words)["status"]["loadBalancer"]["ingress"][0]["ip"], "an address")
+
+
+@pytest.mark.parametrize("namespace", ["plain", "meshed"])
+def test_a_backend_with_tls_gets_the_original_path_and_the_true_address(kubernetes: ControlPlane, namespace) -> None:
+    _, _, service, pod = application(namespace)
+    for one in (service, pod):
+        one["metadata"] |= {"name": "echo", "labels": {"app": "echo"}}
+    service["spec"] = {"selector": {"app": "echo"}, "ports": [{"name": "main", "port": 443, "targetPort": 8443}]}
+    container = {"name": "app", "image": "echo", "args": [SERVER.certificate + SERVER.key]}
+    pod["spec"] = {"containers": [{**container, "ports": [{"containerPort": 8443}]}], "serviceAccountName": "echo"}
+    apply(kubernetes, item("v1", "ServiceAccount", f"{namespace}/echo"), service, pod)
+    address = serve(kubernetes, (namespace, f"{namespace}.echo/api/v4", "echo", {f"{NGINX}/backend-protocol": "HTTPS"}))
+    paths = "/api/v4/a%2Fb", "//api/v4//a", "/api%2fv4"
+    expect(kubernetes, address, {f"http://{namespace}.echo{path}": f"{path} true" for path in paths})
+
+
+def test_no_spelling_reaches_a_path_that_is_kept_away(kubernetes: ControlPlane) -> None:
+    address = serve(
+        kubernetes,
+        ("plain", "wide.test/", "web", {}),
+        ("plain", "wide.test/metrics", "nosuch", {}),
+        ("plain", "narrow.test/public", "web", {}),
+        ("plain", "pattern.test/", "web", {}),
+        ("plain", "pattern.test/admin(/|$)(.*)", "login", {f"{NGINX}/use-regex": "true"}),
+        ("plain", "pattern.test/admin/for/everybody", "web", {}),
+    )
+    answers = {"wide.test//other": "plain", "narrow.test/a/../public": "plain", "narrow.test/public/../admin": "404"}
+    answers |= {f"wide.test/{path}": "500" for path in ("/metrics", "%6detrics", "%2Fmetrics/a", "a/%2e%2e/metrics")}
+    answers |= {"narrow.test/public/..%2fadmin": "400", "narrow.test/public%2f%2e%2e": "400"}
+    answers |= {f"pattern.test/{path}": "500" for path in ("admin/users", "/ADMIN%2Fusers", "admin?a")}
+    answers |= {"pattern.test/admin/for/everybody?a": "plain", "pattern.test/administrator": "plain"}
+    expect(kubernetes, address, {f"http://{url}": answer for url, answer in answers.items()})

@@ -8,6 +8,7 @@ import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
 from agent.cli.commands.migrate.resource_findings import Workload, check_resources
+from agent.cli.commands.migrate.service_findings import check_port_tests, check_services
 from agent.cli.commands.migrate.undeclared_ports import check_protocols
 from agent.diagnostics.findings import shorten
 from kubernetes_controller.annotation_names import PREFIX, STATUS
@@ -82,6 +83,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
         if decision.injects:
             workloads.append(workload)
             findings += _check_workload(workload)
+            findings += check_port_tests(workload)
         elif takeover.other_proxy(workload.pod) and item["kind"] != "Pod":
             findings.append(_check_fixed_proxy(workload))
     meshed = {workload.namespace.name for workload in workloads}
@@ -90,6 +92,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     findings += _check_ingress_classes(valid)
     findings += check_resources(valid, workloads)
     findings += check_protocols(valid, meshed, switches.LINKERD in meshes)
+    findings += check_services(valid, meshed)
     findings += _check_linkerd_http(workloads)
     findings += _check_settings(valid, namespaces)
     findings += _check_documents([item for item, _ in valid], workloads)

@@ -48,6 +48,15 @@ def _find_splitters_with_timeouts(cluster: Inventory) -> list[str]:
     return cluster.entries("service-splitter", where=is_concerned)
 
 
+def _list_ingresses(cluster: Inventory) -> list[str]:
+    names = (str(row["Name"]).rpartition("_ingress-")[0] for row in cluster.rows("http-route"))
+    return sorted({f"Ingress {name}" for name in names if name})
+
+
+def _has_path_below(route: Json) -> bool:
+    return bool(route.get("Ordered")) or "below" in find_values(route, "Match")
+
+
 def _find_remote_ip_rules(cluster: Inventory) -> list[str]:
     programs = [name_service(service) for service in cluster.instances if is_grpc_program(service)]
     policies = cluster.entries("workload-policy", where=lambda policy: "remote.ip" in find_values(policy, "Key"))
@@ -284,6 +293,25 @@ NOTES = (
         "List alternative tokens in one permission.",
         _find_entries("service-intentions", where=_has_permission_after_jwt),
         restricts=True,
+    ),
+    Note(
+        "Ingresses close the paths that ingress-nginx would not have passed on",
+        "Paths of Ingresses with patterns, rewrites or redirects are closed: `lictor migrate check` lists them. "
+        "Backends get only the client's address in X-Forwarded-For.",
+        _list_ingresses,
+        restricts=True,
+    ),
+    Note(
+        "Gateways with routes of Kubernetes or Istio match normalized paths",
+        "Gateways match the routes of Kubernetes and Istio by normalized paths, and pass on /a/../b as /b.",
+        _find_entries("http-route", where=lambda row: DIALECT in (row.get("Meta") or ()) or _has_path_below(row)),
+        is_important=False,
+        restricts=True,
+    ),
+    Note(
+        "Calls follow a Service's `internalTrafficPolicy`",
+        "Calls of Pods follow internalTrafficPolicy, sessionAffinity and trafficDistribution. With Local, they fail on "
+        "a node without an instance.",
     ),
     Note(
         "At an ingress gateway, a service with its own certificate",

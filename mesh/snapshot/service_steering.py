@@ -1,4 +1,4 @@
-"""Sends a Pod's redirected calls where kube-proxy would have sent them; see `mesh.services.steering`. Pure.
+"""Sends a Pod's redirected calls where kube-proxy would have sent them; see `mesh.services.service_steering`. Pure.
 
 Zones are few, so the shared calls ask for the caller's. Nodes are many, and proxies would share little if that were
 asked. So a cluster that depends on the node is only marked there, and each proxy hides it behind a copy of its own.
@@ -58,7 +58,7 @@ def steer_by_node(draft: Draft, clusters: Sequence[Cluster]) -> Iterator[tuple[C
 def _choose_endpoints(instances: Instances, node_address: str, zone: str) -> _EndpointList:
     """Return the endpoints for a caller. A hint that leaves it none is ignored, as it is by kube-proxy."""
     steered = instances.steering
-    on_node = tuple(item.endpoint for item in steered if item.node_address == node_address)
+    on_node = tuple(item.endpoint for item in steered if item.settings.node_address == node_address)
     if any(item.settings.is_local for item in steered):
         return on_node
     if on_node and all(item.settings.prefers_node for item in steered):
