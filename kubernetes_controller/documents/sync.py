@@ -43,6 +43,7 @@ from kubernetes_controller.services.knative import is_exposed_route
 from kubernetes_controller.services.sync import ServiceSync
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
+from mesh.documents.gateway_api.ingress_routes import is_outdated
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.namespaces import label_of
 from mesh.documents.state import MADE_IN, MADE_OF, NO_NAMESPACE, Delta
@@ -323,7 +324,9 @@ class ConfigEntrySync:
             self._job.trigger()  # Service protocols determine where other routes may lead.
             return problems
         self._is_submitted = True
-        if all(problem.code != NO_NAMESPACE for problem in problems):
+        if any(map(is_outdated, entries.values())):  # The next resync may find the servers upgraded.
+            self._acknowledged = None
+        elif all(problem.code != NO_NAMESPACE for problem in problems):
             self._submitted = digest, problems
         return problems
 

@@ -12,6 +12,7 @@ from mesh.documents.compat.kinds import IntentionsTranslator
 from mesh.documents.document import UNSAFE, Document, DocumentRefused, Problem, Reference
 from mesh.documents.draft import PARTIAL_KINDS, Draft, DraftEntry, SharedState, Translator, overlay_part
 from mesh.documents.gateway_api import kinds, listeners
+from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL
 from mesh.documents.intentions import Baseline
 from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
 from mesh.documents.istio.service_entries import report_unselected
@@ -183,7 +184,8 @@ def read_reference(value: Any) -> Reference | None:
 
 def translated_annotations(annotations: Mapping[str, Any]) -> dict[str, Any]:
     """Return the annotations that translators read; no others are stored with a document."""
-    named = {key: annotations[key] for key in (*security.ANNOTATIONS, DEFAULT_INBOUND_POLICY) if key in annotations}
+    names = *security.ANNOTATIONS, DEFAULT_INBOUND_POLICY, BACKEND_PROTOCOL
+    named = {key: annotations[key] for key in names if key in annotations}
     return named | traffic_annotations(annotations)
 
 

@@ -91,14 +91,14 @@ class AnnotationEffects(NamedTuple):
         return any(_FOR_HOST.search(name.lower()) for name in self.names[Effect.RESTRICTS])
 
     @property
-    def has_patterns(self) -> bool:
-        """Whether ingress-nginx would read all paths of the hosts as expressions."""
-        return bool(self.names[Effect.PATTERNS]) or any(map(_is_rewrite_target, self.names[Effect.DIVERTS]))
-
-    @property
     def backend_protocol(self) -> str:
         """One of `PROTOCOLS`."""
         return next((self.values[name].strip().upper() for name in self.names[Effect.BACKEND_PROTOCOL]), HTTP)
+
+    def has_patterns(self, path: str) -> bool:
+        """Return whether a path of the Ingress makes ingress-nginx read all paths of its host as expressions."""
+        targets = (self.values[name] for name in self.names[Effect.DIVERTS] if _is_rewrite_target(name))
+        return bool(self.names[Effect.PATTERNS]) or any(target != path for target in targets)
 
     def list_diverting(self, path: str) -> list[str]:
         """Return the annotations that divert the requests for a path. A rewrite to the same path does not."""

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from kubernetes_controller.gateways.ingress.paths import Match, PathTarget
 from kubernetes_controller.gateways.objects import GROUP, Key
-from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL, EXCEPT, HTTP
+from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL, EXCEPT, HTTP, NAME_MARK
 from mesh.hosts import ANY, most_specific_listener
 
 _HTTP = "http"
@@ -100,7 +100,7 @@ def _compose_host(
         parents = [{"namespace": gateway[0], "name": gateway[1], "sectionName": name} for name in sections]
         spec = {"parentRefs": parents, "hostnames": [] if host == ANY else [host], "rules": rules}
         purpose = f"{host} {pattern} {key.redirects}" + (" closed" if key.is_closure else "")
-        name = f"{key.ingress[1]}_ingress-{hashlib.sha256(purpose.encode()).hexdigest()[:12]}"
-        if parents:  # No name in Kubernetes has an underscore.
+        name = f"{key.ingress[1]}{NAME_MARK}{hashlib.sha256(purpose.encode()).hexdigest()[:12]}"
+        if parents:
             annotations = {BACKEND_PROTOCOL: protocols.get(key.ingress, HTTP)}
             yield key.ingress, _document("HTTPRoute", (key.ingress[0], name), spec, annotations=annotations)

@@ -122,12 +122,12 @@ class IngressHosts:
             paths[EXACT, "/"] = PathTarget(key, None)
         if effects.closes_hosts:
             self._closed.add((host, key[0]))
-        if effects.has_patterns:
-            self._hosts_with_patterns.add(host)
 
     def _add_path(self, key: Key, field: str, host: str, path: IngressPath, effects: AnnotationEffects) -> None:
         written, paths = read_path(path, self._is_istios), self._paths[host]
         target = self._find_target(key, f"{field}.backend", path.backend, written.text, effects)
+        if effects.has_patterns(written.text):
+            self._hosts_with_patterns.add(host)
         if _is_restricted(effects):
             paths.setdefault(cover_restricted(written), target)
             if written.match is not None and written.is_standard:

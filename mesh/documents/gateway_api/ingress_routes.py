@@ -5,9 +5,11 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from mesh.documents.document import Document, Fields
-from model.structs.api_gateway import HTTPHeaderFilter, HTTPHeaderMatch, HTTPRouteRule
+from model.structs.api_gateway import HTTPHeaderFilter, HTTPHeaderMatch, HTTPRouteConfigEntry, HTTPRouteRule
 from model.structs.routing import BackendTLS
 
+NAME_MARK = "_ingress-"
+"""Follows the name of the Ingress in that of such a route. No name in Kubernetes has an underscore."""
 BACKEND_PROTOCOL = "lictor.io/ingress-backend-protocol"
 """The annotation of such a route. Its value is one of `PROTOCOLS`."""
 HTTP, HTTPS, GRPC, GRPCS = PROTOCOLS = "HTTP", "HTTPS", "GRPC", "GRPCS"
@@ -44,3 +46,11 @@ def name_client(rule: HTTPRouteRule) -> HTTPRouteRule:
     if rule.filters.redirect is not None:
         return rule
     return replace(rule, filters=replace(rule.filters, headers=[*(rule.filters.headers or ()), _CLIENT_HEADERS]))
+
+
+def is_outdated(entry: object) -> bool:
+    """Return whether an entry is an Ingress's route that a server before 0.9 has translated, without all this."""
+    if not isinstance(entry, HTTPRouteConfigEntry) or NAME_MARK not in entry.name:
+        return False
+    filters = (rule.filters for rule in entry.rules or () if rule.filters.redirect is None)
+    return any(_CLIENT_HEADERS not in (item.headers or ()) for item in filters)

@@ -116,7 +116,11 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
         if backend.outside or not is_foreign:
             protocol = backend.protocol if backend.outside else ""
             protocols[backend.service, backend.port] = "grpc" if needs_grpc else protocol
-        return _with_tls(draft, reference, key, backend, ingress_routes.UNVERIFIED_TLS if has_tls else None)
+        service = _with_tls(draft, reference, key, backend, ingress_routes.UNVERIFIED_TLS if has_tls else None)
+        if service is not None and ingress_protocol and not backend.outside:
+            # A gateway would reject the route while the protocol is TCP, and its requests would go to a wider path.
+            return msgspec.structs.replace(service, as_http=True)
+        return service
 
     hosts = spec.strings("hostnames")
     references = RuleReferences(resolve_backend, lambda name: draft.definitions.auth_filters.get((own_namespace, name)))

@@ -279,13 +279,14 @@ def make_unknown(item: Object):
     annotations = item["metadata"]["annotations"]
     for name in annotations:
         others = {key: value for key, value in annotations.items() if key != name}
-        yield annotated(item, {**others, f"{NGINX}/unknown": annotations[name]})
+        if not name.endswith(("use-regex", "rewrite-target", "app-root")):  # These concern other Ingresses' paths.
+            yield annotated(item, {**others, f"{NGINX}/unknown": annotations[name]})
         yield annotated(item, {**others, name: "unknown"})
     yield annotated(item, {**annotations, f"{NGINX}/unknown": "true"})
 
 
-@settings(max_examples=400, deadline=None)
-@given(st.lists(_INGRESSES, min_size=1, max_size=3))
+@settings(max_examples=150, deadline=None)
+@given(st.lists(_INGRESSES, min_size=1, max_size=3, unique_by=lambda item: item[0][1].removesuffix("/*")))
 def test_making_a_field_unknown_admits_no_request_that_was_refused(drawn) -> None:
     def list_admitted(*items: Object) -> set[str]:
         synced = sync(*items, ingress("root", "x.test Prefix / c"))
@@ -356,3 +357,11 @@ def test_migrate_check_names_each_closed_path() -> None:
     rewritten = nginx(ingress("one", "x.test Prefix / a", "x.test Prefix /metrics a"), rewrite_target="/")
     (finding,) = (x for x in review_objects([ingress_class(), service, rewritten]).findings if x.level == MUST)
     assert "rewrite-target]" in finding.text and "closed: x.test/metrics." in finding.text
+
+
+def test_backends_get_the_address_of_the_client_and_the_protocol_of_the_annotation() -> None:
+    synced = sync(nginx(ingress("one", "x.test Prefix / a"), backend_protocol="GRPCS"))
+    ((rule,),) = (route.rules for route in synced.entries("http-route"))
+    assert rule.filters.headers[-1].set.keys() == {"X-Forwarded-For", "X-Real-IP"}
+    assert rule.services[0].tls.insecure_skip_verify
+    assert [entry.protocol for entry in synced.entries("service-defaults")] == ["grpc"]

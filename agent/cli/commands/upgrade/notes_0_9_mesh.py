@@ -7,6 +7,7 @@ from functools import partial
 
 from agent.cli.commands.upgrade.inventory import Inventory, Json, Note, find_values, has, list_items, name_service
 from mesh.dialects import DIALECT
+from mesh.documents.gateway_api.ingress_routes import NAME_MARK
 from mesh.services.native import is_grpc_program
 from model.go.durations import SECOND, parse_duration
 from server.certificate_authority.providers import BUILTIN, MAX_RENEWAL_PERIOD
@@ -49,7 +50,7 @@ def _find_splitters_with_timeouts(cluster: Inventory) -> list[str]:
 
 
 def _list_ingresses(cluster: Inventory) -> list[str]:
-    names = (str(row["Name"]).rpartition("_ingress-")[0] for row in cluster.rows("http-route"))
+    names = (str(row["Name"]).rpartition(NAME_MARK)[0] for row in cluster.rows("http-route"))
     return sorted({f"Ingress {name}" for name in names if name})
 
 
