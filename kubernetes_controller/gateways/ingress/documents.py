@@ -26,7 +26,8 @@ class _RouteKey(NamedTuple):
     ingress: Key
     redirects: bool = False
     is_closure: bool = False
-    """The results of `close_remainders` have a route of their own, which servers before 0.9 may refuse."""
+    """Whether the rules close requests beside the Ingress's paths, with and without TLS. Servers before 0.9 may refuse
+    such a route, and must still serve the others."""
 
 
 def _document(kind: str, key: Key, spec: Mapping[str, Any], **metadata: Any) -> dict[str, Any]:
@@ -87,7 +88,8 @@ def _compose_host(
         rule = {"matches": [{"path": {"type": kind, "value": value}, "headers": [*headers, *exceptions]}]}
         backends = [{"name": target.backend[0], "port": target.backend[1]}] if target.backend else []
         served = {**rule, "backendRefs": backends, "filters": [_SANITIZE], "timeouts": {"request": "0s"}}
-        key = _RouteKey(target.ingress, is_closure=target.is_remainder)
+        is_closure = target.is_remainder or (target.ingress in redirecting and not target.needs_https)
+        key = _RouteKey(target.ingress, is_closure=is_closure)
         routes.setdefault(key, []).append(served)
         if target.needs_https:
             routes.setdefault(key._replace(redirects=True), []).append({**rule, "filters": [_TO_HTTPS]})

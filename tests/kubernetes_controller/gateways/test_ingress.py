@@ -20,6 +20,7 @@ from mesh.explain.requests import Request, matches
 from mesh.hosts import ANY, common_hosts, most_specific_listener
 from mesh.snapshot.gateway_routes import has_consul_order, ranked_matches
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
+from tests.support.sampling import sample_size
 
 Object = dict[str, Any]
 NGINX = "nginx.ingress.kubernetes.io"
@@ -132,6 +133,12 @@ def test_a_restricted_path_is_closed_and_falls_through_to_nothing(rule: str, clo
     synced = sync(wider, annotated(ingress("admin", f"x.test {rule} a"), LOGIN))
     assert {ask(synced, f"http://x.test{path}") for path in closed} == {"500"}
     assert ask(synced, "http://x.test/.well-known/a%20b") == "a" and "auth-url" in synced.events["admin"]
+
+
+def test_other_spellings_are_closed_without_tls_too() -> None:
+    guarded = annotated(ingress("admin", "x.test Prefix /admin a"), LOGIN | {f"{NGINX}/ssl-redirect": "true"})
+    synced = sync(ingress("one", "x.test Prefix / a"), guarded)
+    assert [ask(synced, f"http://x.test{path}") for path in ("/admin", "/admin;a")] == ["308", "500"]
 
 
 def test_client_certificates_close_the_whole_host() -> None:
@@ -285,7 +292,7 @@ def make_unknown(item: Object):
     yield annotated(item, {**annotations, f"{NGINX}/unknown": "true"})
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=sample_size(12), deadline=None)
 @given(st.lists(_INGRESSES, min_size=1, max_size=3, unique_by=lambda item: item[0][1].removesuffix("/*")))
 def test_making_a_field_unknown_admits_no_request_that_was_refused(drawn) -> None:
     def list_admitted(*items: Object) -> set[str]:

@@ -16,6 +16,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
         self.send_header("Content-Length", "0")
+        self.send_header("Pod", os.uname().nodename)
         self.end_headers()
 
     def log_message(self, *_):

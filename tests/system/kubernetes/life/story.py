@@ -100,6 +100,10 @@ class Story:
             for deployment in self.kubernetes.get("deployments", "-n", namespace):
                 rolled_out(self.kubernetes, "deployment", deployment["metadata"]["name"], namespace)
 
+    def wait_for_proxies(self):
+        """Wait until all proxies are served again."""
+        self.lictor("connect", "status", "-wait", "-timeout=2m")
+
     def expect_key(self):
         assert self.lictor("kv", "get", "story").strip() == "kept"
 

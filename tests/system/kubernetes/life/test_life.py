@@ -56,6 +56,34 @@ def test_an_upgrade_from_0_8_loses_nothing(story):
     story.expect_key()
     assert story.list_claims() == claims
     assert not any("ownerReferences" in claim["metadata"] for claim in story.kubernetes.get("pvc", "-n", "lictor"))
+    routes = "config", "read", "-kind=http-route", "-namespace=sidecars"
+    (name,) = story.lictor("config", "list", *routes[2:]).split()[:1]
+    story.kubernetes.until(
+        lambda: "X-Forwarded-For" in story.lictor(*routes, f"-name={name}"), "0.9 serves the Ingress"
+    )
+
+
+def test_a_rollback_to_the_chart_of_0_8_changes_nothing(story):
+    with story.step("a rollback to 0.8"):
+        assert "Error" in story.kubernetes.helm("rollback", "lictor", "1", check=False)
+        upgrade(story)
+        story.wait_for_lictor()
+    story.expect_key()
+
+
+@pytest.mark.parametrize("namespace", MODES)
+def test_services_steer_calls_as_without_a_mesh(story, namespace):
+    story.traffic.expect_steering(namespace)
+
+
+def test_a_copy_of_a_pod_gets_a_proxy_of_its_own(story):
+    kubernetes, where = story.kubernetes, ("-n", "sidecars")
+    original = kubernetes.get("pods", "-l", "app=web", *where)[0]["metadata"]["name"]
+    debugger = "--profile=general", "--copy-to=copy", "--image=python:3.11", "--image-pull-policy=Never", "-c", "debug"
+    kubernetes.kubectl("debug", original, *where, *debugger, "--", "sleep", "100")
+    call = "exec", "copy", *where, "-c", "debug", "--", "curl", "-s", "-m5", "-w%{http_code}", "-o/dev/null"
+    kubernetes.until(lambda: kubernetes.kubectl(*call, "http://web/admin") == "403", "the copy is in the mesh")
+    kubernetes.kubectl("delete", "pod", "copy", *where, "--grace-period=1")
 
 
 def test_a_forced_upgrade_and_a_new_stateful_set_lose_nothing(story):
@@ -130,8 +158,9 @@ def test_a_restore_brings_back_the_keys_but_no_right_that_was_taken_away(story):
     kubernetes, workloads = story.kubernetes, story.list_workloads()
     names = kubernetes.kubectl("exec", "-n", "lictor", SNAPSHOTS, "--", "ls").split()
     assert len(names) >= 2, "the schedule has saved one, too"
-    with story.step("restore"):
+    with story.step("restore", may_fail_calls=True):  # A proxy that misses a denial closes its ports.
         story.lictor("snapshot", "restore", max(names), pod=SNAPSHOTS)
+        story.wait_for_proxies()
     story.expect_key()
     assert story.list_workloads() == workloads
     story.traffic.deny("later", "/nothing")
@@ -139,8 +168,9 @@ def test_a_restore_brings_back_the_keys_but_no_right_that_was_taken_away(story):
     story.denied_paths.remove("/later")
     story.lictor("snapshot", "save", "/tmp/open.snap")
     story.deny_later_path()
-    with story.step("restore of a state in which the Pods' tokens are valid"):
+    with story.step("restore of a state in which the Pods' tokens are valid", may_fail_calls=True):
         story.lictor("snapshot", "restore", "/tmp/open.snap")
+        story.wait_for_proxies()
 
 
 def test_a_deleted_secret_is_restored_from_a_volume(story):

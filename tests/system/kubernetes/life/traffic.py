@@ -76,6 +76,31 @@ class Traffic:
         self._apply(*(self._client(namespace, host) for namespace, host in hosts.items()))
         self.wait_for_calls()
 
+    def expect_steering(self, namespace):
+        """Services with `internalTrafficPolicy` and `sessionAffinity` lead to one Pod, for requests and connections."""
+        kubernetes, pods = self._kubernetes, self._kubernetes.get("pods", "-n", namespace, "-l", "app=web")
+        assert len({pod["spec"]["nodeName"] for pod in pods}) == 2
+        fields = {"local": {"internalTrafficPolicy": "Local"}, "sticky": {"sessionAffinity": "ClientIP"}, "any": {}}
+        ports = [{"name": "http", "port": 80, "targetPort": 8080}]
+        services = {
+            f"{name}-{protocol}": {"selector": {"app": "web"}, "ports": [{**ports[0], "name": protocol}], **spec}
+            for name, spec in fields.items()
+            for protocol in ("http", "tcp")
+        }
+        self._apply(*(document("v1", "Service", namespace, name, spec=spec) for name, spec in services.items()))
+
+        def list_responding(caller, service):
+            curl = "curl", "-s", "-m5", "-w%header{pod} ", "-HConnection:close", f"http://{service}/?[1-16]"
+            return set(kubernetes.kubectl("exec", "-n", namespace, caller, "-c", "app", "--", *curl).split())
+
+        names = [pod["metadata"]["name"] for pod in pods]
+        for protocol in ("http", "tcp"):
+            kubernetes.until(lambda p=protocol: list_responding(names[0], f"any-{p}") == set(names), "all Pods respond")
+            for name in names:
+                kubernetes.until(lambda n=name, p=protocol: list_responding(n, f"local-{p}") == {n}, "calls stay local")
+                kubernetes.until(lambda n=name, p=protocol: len(list_responding(n, f"sticky-{p}")) == 1, "calls stick")
+        kubernetes.kubectl("delete", "service", "-n", namespace, *services)
+
     def deny(self, name, path):
         """Let a policy deny a path in each namespace."""
         spec = {"action": "DENY", "rules": [{"to": [{"operation": {"paths": [path], "ports": ["8080"]}}]}]}

@@ -32,6 +32,13 @@ def deployment(container="", metadata=""):
     return document("Deployment", f"template: {template}", "apps/v1")
 
 
+@pytest.mark.parametrize(("command", "count"), [("until nc -w2 -z db 5432; do sleep 1; done", 1), ("pg_isready", 0)])
+def test_an_init_container_that_waits_for_a_port_is_named(command, count):
+    workload = deployment()
+    workload["spec"]["template"]["spec"]["initContainers"] = [{"name": "wait", "command": ["sh", "-c", command]}]
+    assert sum("accepts every connection" in item.text for item in review_objects([SHOP, workload]).findings) == count
+
+
 def test_an_ordinary_application_needs_only_the_flag():
     review = review_objects([SHOP, deployment("ports: [{containerPort: 80}], env: null")])
     assert (review.flags, len(review.workloads), review.findings) == (["-replace=istio"], 1, [])
@@ -47,6 +54,8 @@ def test_linkerds_identity_header_needs_a_declared_protocol(port, count):
 @pytest.mark.parametrize(
     ("item", "level", "words"),
     [
+        (document("Service", "sessionAffinity: ClientIP"), DIFFERS, "hash of the caller's address"),
+        (document("Service", "externalIPs: [192.0.2.1]"), DIFFERS, "go around the mesh"),
         (deployment(metadata="annotations: {sidecar.istio.io/userVolume: x}"), DIFFERS, "userVolume has no effect"),
         (deployment("ports: [{containerPort: 20000}]"), MUST, "port 20000"),
         (deployment("securityContext: {runAsUser: 5995}"), MUST, "bypass the mesh"),
