@@ -75,7 +75,9 @@ def kubernetes(tmp_path_factory):
     images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)]}
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         found.apply("\n---\n".join(map(definition, KINDS)))
-        found.apply(manifests("-servers=1", "-controllers=1", "-replace=istio", "-replace=linkerd"))
+        found.apply(
+            manifests("-servers=1", "-controllers=1", "-replace=istio", "-replace=linkerd", "-api-gateway-replicas=1")
+        )
         yield found
 
 

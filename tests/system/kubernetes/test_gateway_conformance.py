@@ -78,7 +78,7 @@ def kubernetes(coredns: str, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         "registry.k8s.io/coredns": [coredns],
     }
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
-        found.apply(manifests("-servers=1", "-controllers=1", "-gateways"))
+        found.apply(manifests("-servers=1", "-controllers=1", "-gateways", "-api-gateway-replicas=1"))
         define(found, ROOT / EXPERIMENTAL if EXPERIMENTAL else None)
         rolled_out(found, "statefulset", "lictor-server", "lictor")
         rolled_out(found, "deployment", "lictor-controller", "lictor")

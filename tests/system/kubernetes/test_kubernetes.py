@@ -44,6 +44,7 @@ AWAY = float(os.environ.get("LICTOR_API_AWAY", "5"))
 """Seconds without an API server."""
 LEGACY = {"name": "legacy", "action": "allow"}
 VALUES = ["-servers=1", "-controllers=2", "-sync", "-show-in=default", "-gateways", "-proxies=both"]
+VALUES += ["-api-gateway-replicas=1"]
 
 
 @pytest.fixture(scope="module")
@@ -596,8 +597,12 @@ def test_bad_documents_do_not_block_others(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "virtualservices,servicedefaults", "--all", "--wait=false")
 
 
-def test_deleting_the_manifests_leaves_nothing(kubernetes: ControlPlane) -> None:
+def test_deleting_the_manifests_keeps_the_data_or_leaves_nothing(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "deployment", "--all")
+    kubernetes.kubectl("delete", "--ignore-not-found", "-l", "!lictor.io/keep", "-f", "-", text=manifests())
+    kubernetes.until(lambda: not kubernetes.get("pods", "-n", "lictor"), "lictor has stopped")
+    assert kubernetes.get("pvc", "-n", "lictor") and kubernetes.get("secret", "lictor", "-n", "lictor")["data"]
+    assert kubernetes.get("crd", "serviceintentions.consul.hashicorp.com")
     kubernetes.kubectl("delete", "--ignore-not-found", "-f", "-", text=manifests())  # Without the original flags.
     leaves_nothing(kubernetes)
     assert "lictor" not in kubernetes.kubectl("get", "namespaces")
@@ -639,6 +644,8 @@ def test_helm_installs_and_removes_the_same_resources(kubernetes: ControlPlane, 
     run("uninstall", "lictor")
     kubernetes.until(lambda: not kubernetes.get("services,deployments", *gateway), "the gateway has gone with it")
     kubernetes.kubectl("delete", "-f", "-", text=GATEWAY)  # The alias in its namespace is the Gateway's own.
+    with kubernetes.inside():
+        subprocess.run([LICTOR, "kubernetes", "purge", "-yes", f"-kubeconfig={kubernetes.kubeconfig}"], check=True)
     leaves_nothing(kubernetes)
 
 

@@ -78,7 +78,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     images = {"lictor": [LICTOR], "app": [sys.executable, str(APP), "8080"]}
     with ControlPlane(tmp_path_factory.mktemp("recovery"), images) as plane:
-        plane.apply(manifests("-servers=1", "-controllers=1", "-proxies=both", "-gateways"))
+        plane.apply(manifests("-servers=1", "-controllers=1", "-proxies=both", "-gateways", "-api-gateway-replicas=1"))
         rolled_out(plane, "deployment", "lictor-controller", "lictor")
         plane.until(lambda: "kubernetes" in on_server(plane, "acl", "auth-method", "list"), "Pods may log in")
         on_server(plane, "snapshot", "save", arguments=(SNAPSHOT,))
