@@ -31,6 +31,6 @@ def test_a_server_is_ready_once_there_is_a_leader(tmp_path: Path, expected: int,
         if ready:
             agent.until(lambda: agent.request("GET", path)[0] == 200)
         else:
-            assert agent.request("GET", path) == (500, b"No cluster leader")
+            assert agent.request("GET", path) == (503, b"No cluster leader")
     finally:
         agent.stop()
