@@ -31,13 +31,15 @@ _RESTRICTS_AT_CONTROLLER = re.compile(
 _NEVER_RESTRICTS = re.compile(r"cors|ssl-(negotiation-)?policy$|limit-(white|allow)list$")
 _FOR_HOST = re.compile(r"auth-tls|client-(ca|cert)|verify-client|mtls|mutual-auth|tls\.options|server-snippet")
 """The restrictions that other controllers apply to all paths of a host."""
-_DIVERTS = re.compile(r"rewrite|redirect|strip-path|backend-path-prefix")
+_DIVERTS = re.compile(
+    r"/(rewrite-target|(path-)?rewrites?|strip-path|backend-path-prefix|(permanent|temporal|request)-redirect|redirect-to)$"
+)
 _HARMLESS = re.compile(
     r"""timeouts?(-[a-z-]+)?$|body-size$|buffer|temp-file-size$|keepalive|hsts|websocket|/http2-push-preload$
     |/(proxy-(http-version|next-upstream(-tries)?|cookie-(domain|path)|redirect-(from|to))|connection-proxy-header)$
     |/proxy-ssl-(name|server-name|protocols|ciphers|verify-depth)$|/ssl-(ciphers|prefer-server-ciphers)$
     |affinity|session-cookie|sticky|upstream-hash-by|/(load-balance|lb-method|service-upstream|num-retries|retry-on)$
-    |-log$|opentelemetry|opentracing|/mirror-|/canary-|-redirect-(status-)?code$
+    |-log$|opentelemetry|opentracing|/mirror-|/canary-|-redirect-(port|(status-)?code)$
     |/(custom-http-errors|default-backend|disable-proxy-intercept-errors|server-alias|server-tokens)$
     |/(use-port-in-redirects|relative-redirects|preserve-trailing-slash|x-forwarded-prefix|from-to-www-redirect)$
     |/(preserve-host|router\.tls\.(certresolver|domains\..*))$
@@ -102,11 +104,13 @@ class AnnotationEffects(NamedTuple):
 
     def list_diverting(self, path: str) -> list[str]:
         """Return the annotations that divert the requests for a path. A rewrite to the same path does not."""
-        return [
-            name
-            for name in self.names[Effect.DIVERTS]
-            if not (_is_rewrite_target(name) and self.values[name].replace("$1", "(.*)") == path)
-        ]
+        return [name for name in self.names[Effect.DIVERTS] if not _keeps_path(name, self.values[name], path)]
+
+
+def _keeps_path(name: str, value: str, path: str) -> bool:
+    if name.endswith("/strip-path"):
+        return path == "/"
+    return "redirect" not in name and value.replace("$1", "(.*)") == path
 
 
 def _is_rewrite_target(name: str) -> bool:
@@ -147,6 +151,6 @@ def find_effect(name: str, value: str) -> Effect:
         return Effect.PATTERNS
     if key.endswith("/app-root"):
         return Effect.DIVERTS_ROOT
-    if _DIVERTS.search(key.rpartition("/")[2]):
+    if _DIVERTS.search(key):
         return Effect.DIVERTS if value.strip() else Effect.HARMLESS
     return Effect.UNKNOWN

@@ -44,6 +44,7 @@ def call(file, host, path):
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     if sys.argv[1] == "serve":
+        threading.Thread(target=http.server.ThreadingHTTPServer(("", 8081), Handler).serve_forever).start()
         http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
     log = os.open(sys.argv[2], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     for _ in range(4000):

@@ -56,11 +56,8 @@ def test_an_upgrade_from_0_8_loses_nothing(story):
     story.expect_key()
     assert story.list_claims() == claims
     assert not any("ownerReferences" in claim["metadata"] for claim in story.kubernetes.get("pvc", "-n", "lictor"))
-    routes = "config", "read", "-kind=http-route", "-namespace=sidecars"
-    (name,) = story.lictor("config", "list", *routes[2:]).split()[:1]
-    story.kubernetes.until(
-        lambda: "X-Forwarded-For" in story.lictor(*routes, f"-name={name}"), "0.9 serves the Ingress"
-    )
+    read = "config", "read", "-kind=http-route", f"-name={story.lictor('config', 'list', '-kind=http-route').strip()}"
+    story.kubernetes.until(lambda: "X-Forwarded-For" in story.lictor(*read), "0.9 has translated the Ingress again")
 
 
 def test_a_rollback_to_the_chart_of_0_8_changes_nothing(story):

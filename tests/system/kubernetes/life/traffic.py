@@ -81,11 +81,12 @@ class Traffic:
         kubernetes, pods = self._kubernetes, self._kubernetes.get("pods", "-n", namespace, "-l", "app=web")
         assert len({pod["spec"]["nodeName"] for pod in pods}) == 2
         fields = {"local": {"internalTrafficPolicy": "Local"}, "sticky": {"sessionAffinity": "ClientIP"}, "any": {}}
-        ports = [{"name": "http", "port": 80, "targetPort": 8080}]
+        targets = {"http": 8080, "tcp": 8081}  # At the first port, the policies about paths deny all TCP.
+        ports = {name: [{"name": name, "port": 80, "targetPort": target}] for name, target in targets.items()}
         services = {
-            f"{name}-{protocol}": {"selector": {"app": "web"}, "ports": [{**ports[0], "name": protocol}], **spec}
+            f"{name}-{protocol}": {"selector": {"app": "web"}, "ports": ports[protocol], **spec}
             for name, spec in fields.items()
-            for protocol in ("http", "tcp")
+            for protocol in ports
         }
         self._apply(*(document("v1", "Service", namespace, name, spec=spec) for name, spec in services.items()))
 
@@ -94,7 +95,7 @@ class Traffic:
             return set(kubernetes.kubectl("exec", "-n", namespace, caller, "-c", "app", "--", *curl).split())
 
         names = [pod["metadata"]["name"] for pod in pods]
-        for protocol in ("http", "tcp"):
+        for protocol in ports:
             kubernetes.until(lambda p=protocol: list_responding(names[0], f"any-{p}") == set(names), "all Pods respond")
             for name in names:
                 kubernetes.until(lambda n=name, p=protocol: list_responding(n, f"local-{p}") == {n}, "calls stay local")
