@@ -35,6 +35,8 @@ def rendered(folder: Path, values: dict[str, Any], flags=("--no-hooks",)) -> sub
 
 def by_name(text: str) -> dict[tuple[str, str], Any]:
     found = [one for one in yaml.safe_load_all(text) if one is not None]
+    for template in (one["spec"]["template"] for one in found if "template" in one.get("spec", ())):
+        template["metadata"]["annotations"] = template["metadata"].get("annotations") or {}  # The same to Kubernetes.
     return {(one["kind"], one["metadata"]["name"]): one for one in found if one["kind"] != "Namespace"}
 
 
