@@ -135,7 +135,8 @@ def _decode(value: Mapping[str, Any], kind: type[Any], problems: list[Problem]) 
     if value.get("kind") not in ("Namespace", "GatewayClass", INGRESS_CLASS):
         metadata.setdefault("namespace", "default")
     try:
-        yield msgspec.convert({**value, "metadata": metadata}, kind)
+        fields = {key: item for key, item in value.items() if item is not None}  # As the API server does.
+        yield msgspec.convert({**fields, "metadata": metadata}, kind)
     except msgspec.ValidationError as error:
         group = str(value.get("apiVersion")).rpartition("/")[0]
         reference = Reference(

@@ -346,7 +346,8 @@ class ConfigEntrySync:
         if self._inherited is None:
             stored: list[Reference] = []
             if self._context.settings.auth_method and not self._keeper.map.mirroring.is_enabled:
-                marks = (entry.meta or {} for entry in entries.values())  # The earliest releases stored no documents.
+                # The earliest releases stored no documents. What the servers derive from entries has no metadata.
+                marks = (getattr(entry, "meta", None) or {} for entry in entries.values())
                 marked = {meta.get(MADE_OF) for meta in marks if meta.get(MADE_IN) == self._context.cluster_id}
                 present = (reference_to(resource) for _, resource in self._documents)
                 stored = [*(item for item in present if str(item) in marked), *await self._list_stored()]

@@ -38,7 +38,7 @@ _VARIABLES = {
     "storage": "$values.server.storage",
     "storageClass": '$values.server.storageClass | default ""',
     "controllers": "int $values.connectInject.replicas",
-    "authMethod": "$values.connectInject.overrideAuthMethodName",
+    "authMethod": '$values.connectInject.overrideAuthMethodName | default "kubernetes"',
     "apiURL": f'$values.externalServers.k8sAuthMethodHost | default "{OWN_API}"',
     "proxies": "$values.connectInject.proxies",
     # Helm drops a value that is set to null, and $values would bring its default back.

@@ -283,7 +283,7 @@ SETTINGS = (
         "connectInject.overrideAuthMethodName",
         "kubernetes",
         "Auth method with which Pods log in; Kubernetes clusters that share their servers each need their own.",
-        _NAME,
+        {"anyOf": [_NAME, {"const": ""}]},
     ),
     Setting("apiGateway.enabled", False, "Serve the Gateways and Ingresses that have lictor's class.", _BOOL),
     Setting(

@@ -346,6 +346,7 @@ class Reconciler:
         A pool has one live member per name, so the agent with the old ID is gone, and with it what it had
         registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed.
         That ID reserves the name, as in Consul; if hosts join by invitation, their tokens do that, and it is dropped.
+        So it is for a member of Raft, as when all servers have lost their disks before the restore.
         """
         key, node_id = NodeName(member.name), member.tags.get("id", "").lower()
         before, self._ids[key] = self._ids.get(key, node_id), node_id
@@ -357,7 +358,11 @@ class Reconciler:
             log.info("deregistering member: member=%s reason=lost its data", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
-        elif self._context.join_offer is not None and catalog.check(member.name, SERF_HEALTH) is not None:
+            return
+        is_trusted = self._context.join_offer is not None or any(
+            item.id.lower() == node_id for item in self._raft.servers
+        )
+        if is_trusted and catalog.check(member.name, SERF_HEALTH) is not None:
             release = RegisterRequest(datacenter=self._context.datacenter, node=member.name, address=member.address)
             await propose(self._context, CommandType.REGISTER, release)
 

@@ -6,7 +6,7 @@ one closes the paths of its Ingress, until the user waives it.
 
 import enum
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from mesh.documents.gateway_api.ingress_routes import HTTP, PROTOCOLS
@@ -31,6 +31,9 @@ _RESTRICTS_AT_CONTROLLER = re.compile(
 _NEVER_RESTRICTS = re.compile(r"cors|ssl-(negotiation-)?policy$|limit-(white|allow)list$")
 _FOR_HOST = re.compile(r"auth-tls|client-(ca|cert)|verify-client|mtls|mutual-auth|tls\.options|server-snippet")
 """The restrictions that other controllers apply to all paths of a host."""
+_READ_AT_SERVICES = re.compile(r"^(konghq\.com|alb\.ingress\.kubernetes\.io|haproxy\.org)/")
+_GOOGLE_BACKEND = re.compile(r"cloud\.google\.com/backend-config$")
+"""Names an object that may have a login or a firewall."""
 _DIVERTS = re.compile(
     r"/(rewrite-target|(path-)?rewrites?|strip-path|backend-path-prefix|(permanent|temporal|request)-redirect|redirect-to)$"
 )
@@ -38,14 +41,16 @@ _HARMLESS = re.compile(
     r"""timeouts?(-[a-z-]+)?$|body-size$|buffer|temp-file-size$|keepalive|hsts|websocket|/http2-push-preload$
     |/(proxy-(http-version|next-upstream(-tries)?|cookie-(domain|path)|redirect-(from|to))|connection-proxy-header)$
     |/proxy-ssl-(name|server-name|protocols|ciphers|verify-depth)$|/ssl-(ciphers|prefer-server-ciphers)$
-    |affinity|session-cookie|sticky|upstream-hash-by|/(load-balance|lb-method|service-upstream|num-retries|retry-on)$
+    |affinity|session-cookie|sticky|cookie-persistence|/(balance(-algorithm)?|check(-http|-interval)?|forwarded-for)$
+    |upstream-hash-by|/(load-balance|lb-method|service-upstream|num-retries|retry-on)$
     |-log$|opentelemetry|opentracing|/mirror-|/canary-|-redirect-(port|(status-)?code)$
     |/(custom-http-errors|default-backend|disable-proxy-intercept-errors|server-alias|server-tokens)$
     |/(use-port-in-redirects|relative-redirects|preserve-trailing-slash|x-forwarded-prefix|from-to-www-redirect)$
     |/(preserve-host|router\.tls\.(certresolver|domains\..*))$
     # The settings of clouds' load balancers, and what Google's controller records.
     |health-?check|health-probe|healthy-threshold-count$|/(success-codes|target-type|tags|group\.name|subnets)$
-    |/(certificate-arn|listen-ports|load-balancer-name|ip-address-type|target-group-attributes)$
+    |/(certificate-arn|listen-ports|load-balancer-name|ip-address-type|(target-group|load-balancer)-attributes)$
+    |/(appgw-ssl-certificate|loadbalancer-mode|shield-advanced-protection)$
     |static-ip(-name)?$|/(managed-certificates|pre-shared-cert|ssl-cert|backends|url-map)$|(forwarding-rule|target-proxy)$
     """,
     re.VERBOSE,
@@ -55,7 +60,10 @@ _IS_OPEN = re.compile(
     r"(enable|passthrough)[^=]*=false$|auth-type=none$|scheme=internet-facing$|entrypoints=(web|websecure|https?|,)+$"
     r"|((white|allow)-?list(-source-range)?|inbound-cidrs)=0\.0\.0\.0/0(,::/0)?$|allow-http=true$"
 )
-_IS_OFF = re.compile(r"(ssl-redirect|-to-https|router\.tls|/canary|/use-regex|/strip-path)=false$|ssl-verify=off$")
+_IS_OFF = re.compile(
+    r"(ssl-redirect|-to-https|router\.tls|/canary|/use-regex|/strip-path)=false$|ssl-verify=off$|/limit-[a-z-]+=0$"
+    r"|/protocols=(http,https|https,http)$"
+)
 _NEEDS_HTTPS = re.compile(
     r"allow-http=false$|(ssl-redirect|-to-https|router\.tls)=(?!false$)|(entrypoints|protocols)=(websecure|https)$"
     r'|listen-ports=(?!.*"http")'
@@ -86,6 +94,7 @@ class AnnotationEffects(NamedTuple):
     names: Mapping[Effect, list[str]]
     """Has every effect as a key. Annotations that are waived count as harmless."""
     values: Mapping[str, str]
+    waived: Collection[str]
 
     @property
     def closes_hosts(self) -> bool:
@@ -119,12 +128,27 @@ def _is_rewrite_target(name: str) -> bool:
 
 def review_annotations(annotations: Mapping[str, str], of_class: Mapping[str, str]) -> AnnotationEffects:
     """Sort the annotations of an Ingress; `of_class` are those of its IngressClass."""
-    waived = f"{annotations.get(WAIVER, '')},{of_class.get(WAIVER, '')}".replace(",", " ").split()
+    waived = {*list_waived(annotations), *list_waived(of_class)}
     names: dict[Effect, list[str]] = {effect: [] for effect in Effect}
     for name, value in sorted(annotations.items()):
         effect = find_effect(name, value)
         names[Effect.HARMLESS if name in waived and effect != Effect.NONE else effect].append(name)
-    return AnnotationEffects(names, annotations)
+    return AnnotationEffects(names, annotations, waived)
+
+
+def list_waived(annotations: Mapping[str, str]) -> list[str]:
+    """Return the names in the `WAIVER` of an Ingress or a class."""
+    return annotations.get(WAIVER, "").replace(",", " ").split()
+
+
+def list_service_restrictions(annotations: Mapping[str, str]) -> list[str]:
+    """Return the annotations of a backend's Service by which another controller restricts the paths that lead there."""
+    return [
+        name
+        for name, value in sorted(annotations.items())
+        if _GOOGLE_BACKEND.search(name)
+        or (_READ_AT_SERVICES.match(name) and find_effect(name, value) == Effect.RESTRICTS)
+    ]
 
 
 def find_effect(name: str, value: str) -> Effect:

@@ -14,6 +14,8 @@ _HTTP = "http"
 _FORGEABLE = [
     *("X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded", "X-Scheme", "Proxy"),
     *("X-Original-Forwarded-For", "X-Original-Forwarded-Host"),
+    # To CGI, WSGI and PHP, these are the same as the headers with hyphens.
+    *("X_Forwarded_For", "X_Forwarded-For", "X-Forwarded_For", "X_Real_IP", "X_Real-IP", "X-Real_IP"),
 ]
 """Other controllers overwrite these headers, so backends may trust them. `name_client` sets the first one again."""
 _SANITIZE = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": _FORGEABLE}}

@@ -6,7 +6,14 @@ import msgspec
 
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
-from kubernetes_controller.gateways.ingress.annotations import WAIVER, AnnotationEffects, Effect, review_annotations
+from kubernetes_controller.gateways.ingress.annotations import (
+    WAIVER,
+    AnnotationEffects,
+    Effect,
+    list_service_restrictions,
+    list_waived,
+    review_annotations,
+)
 from kubernetes_controller.gateways.ingress.objects import GROUP, INGRESS, IngressBackend, IngressPath, IngressSpec
 from kubernetes_controller.gateways.ingress.paths import (
     EXACT,
@@ -35,6 +42,7 @@ _CLOSING = {
     Effect.DIVERTS: "rewrites or redirects requests, which needs an HTTPRoute here",
     Effect.DIVERTS_ROOT: "redirects requests, which needs an HTTPRoute here",
 }
+_ADVICE = f"To go without it, name it in the annotation {WAIVER}"
 _MAX_NAMED_PATHS = 10
 
 
@@ -85,7 +93,7 @@ class IngressHosts:
             self.note(key, "", "is not served, as it is a canary: divide requests with an HTTPRoute")
             return
         if effects.names[Effect.NEEDS_HTTPS] and not spec.tls:
-            self.note(key, "spec.tls", "is missing, but an annotation redirects its requests to HTTPS")
+            self.note(key, "spec.tls", "is missing, but an annotation redirects its requests to HTTPS", DENIES_MORE)
         hosts = set[str]()
         for number, rule in enumerate(spec.rules or ()):
             if not self._claim(key, f"spec.rules[{number}].host", host := rule.host or ANY):
@@ -95,7 +103,8 @@ class IngressHosts:
             for position, path in enumerate((rule.http and rule.http.paths) or ()):
                 self._add_path(key, f"spec.rules[{number}].http.paths[{position}]", host, path, effects)
         if spec.default_backend is not None:
-            target = self._find_target(key, "spec.defaultBackend", spec.default_backend, "/", effects)
+            field, backend = "spec.defaultBackend", spec.default_backend
+            target = self._find_target(key, field, backend, "/", self._add_restrictions(key, field, backend, effects))
             self._defaults.append((hosts, target))
         for number, tls in enumerate(spec.tls or ()):
             names = tls.hosts or sorted(hosts) or [ANY]
@@ -111,13 +120,25 @@ class IngressHosts:
         if tolerated:
             reason = f"has no effect, and closes nothing only as it is older than lictor 0.9: name it in {WAIVER}"
             self.note(key, _name_annotations(tolerated), reason, "")
+        for name in (name for name in list_waived(ingress.metadata.annotations) if "/" not in name):
+            self.note(key, _name_annotations([WAIVER]), f"needs whole names with their domains, not {name[:64]!r}", "")
         unknown = [name for name in effects.names[Effect.UNKNOWN] if name not in tolerated]
         return effects._replace(names={**effects.names, Effect.UNKNOWN: unknown})
 
+    def _add_restrictions(
+        self, key: Key, field: str, backend: IngressBackend, effects: AnnotationEffects
+    ) -> AnnotationEffects:
+        """Return the effects for the paths to a backend, whose Service may have annotations, too."""
+        service = self._services.get((key[0], backend.service.name)) if backend.service is not None else None
+        restricting = list_service_restrictions(service.metadata.annotations) if service is not None else []
+        if not (names := [name for name in restricting if name not in effects.waived]):
+            return effects
+        reason = f"is closed, as its Service's {_name_annotations(names)} {_CLOSING[Effect.RESTRICTS]}. {_ADVICE}"
+        self.note(key, field, reason, DENIES_MORE)
+        return effects._replace(names={**effects.names, Effect.RESTRICTS: names})
+
     def _add_host(self, key: Key, host: str, effects: AnnotationEffects) -> None:
         paths = self._paths.setdefault(host, {})
-        if _is_restricted(effects):
-            paths[OTHER_SPELLINGS] = PathTarget(key, None)
         if effects.names[Effect.DIVERTS_ROOT]:
             paths[EXACT, "/"] = PathTarget(key, None)
         if effects.closes_hosts:
@@ -125,15 +146,24 @@ class IngressHosts:
 
     def _add_path(self, key: Key, field: str, host: str, path: IngressPath, effects: AnnotationEffects) -> None:
         written, paths = read_path(path, self._is_istios), self._paths[host]
+        effects = self._add_restrictions(key, field, path.backend, effects)
         target = self._find_target(key, f"{field}.backend", path.backend, written.text, effects)
         if effects.has_patterns(written.text):
             self._hosts_with_patterns.add(host)
         if _is_restricted(effects):
+            paths[OTHER_SPELLINGS] = PathTarget(key, None)
             paths.setdefault(cover_restricted(written), target)
+            if written.match is None:
+                self.note(key, f"{field}.path", f"is a pattern, so all that begins with {written.start} is closed", "")
             if written.match is not None and written.is_standard:
                 self._written.setdefault(host, []).append((written, target))
         elif written.match is None:
-            self.note(key, f"{field}.path", "is not served: patterns have no counterpart", DENIES_MORE)
+            self.note(
+                key,
+                f"{field}.path",
+                f"is not served: {host}{written.text[:200]} is a pattern, which needs an HTTPRoute here",
+                DENIES_MORE,
+            )
             self._written.setdefault(host, []).append((written, target))
         elif (winner := paths.setdefault(written.match, target).ingress) == key:
             self._written.setdefault(host, []).append((written, target))
@@ -161,8 +191,7 @@ class IngressHosts:
         for effect, reason in _CLOSING.items():
             if effects.names[effect] and closed[effect]:
                 text = f"{reason}, so these paths are closed: {_list_paths(closed[effect])}"
-                advice = f"To serve them without it, name it in the annotation {WAIVER}"
-                self.note(key, _name_annotations(effects.names[effect]), f"{text}. {advice}", DENIES_MORE)
+                self.note(key, _name_annotations(effects.names[effect]), f"{text}. {_ADVICE}", DENIES_MORE)
 
     def _claim(self, key: Key, field: str, host: str) -> bool:
         """Return whether an Ingress may configure a host: it belongs to the namespace that had it first."""
@@ -181,8 +210,10 @@ class IngressHosts:
             return None
         name, port = backend.service.name, backend.service.port
         service = self._services.get((key[0], name))
-        ports = service.spec.ports if service is not None and service.spec.type != "ExternalName" else []
-        for item in ports:
+        if service is not None and service.spec.type == "ExternalName":
+            self.note(key, field, f"is {name}, a Service of the type ExternalName, so nothing answers", DENIES_MORE)
+            return None
+        for item in service.spec.ports if service is not None else ():
             if item.protocol == "TCP" and (item.port == port.number if port.number else item.name == port.name):
                 return name, item.port
         self.note(key, field, f"names the port {port.number or port.name} of {name}, but no Service with Pods has it")

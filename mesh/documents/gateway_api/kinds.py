@@ -6,7 +6,7 @@ import msgspec
 
 from mesh.chains import L7_PROTOCOLS
 from mesh.documents import consul
-from mesh.documents.document import Document, Fields
+from mesh.documents.document import DENIES_MORE, Document, Fields
 from mesh.documents.draft import Draft, Translator
 from mesh.documents.gateway_api import ingress_routes, listeners
 from mesh.documents.gateway_api.gateway_rules import RuleReferences, read_gateway_rule
@@ -163,8 +163,11 @@ def _with_tls(
 def _with_tls_in_mesh(draft: Draft, reference: Fields, backend: Place, needs_grpc: bool) -> HTTPService | None:
     """Return the service of a backend that has TLS of its own behind its proxy; None if the proxy would read that."""
     if draft.names.protocol(backend.service, backend.port) in L7_PROTOCOLS:
-        text = f"refers to {backend.service!r}, whose port is declared as HTTP without TLS, so nothing answers"
-        reference.document.note(reference.path, text, WRONG_PROTOCOL)
+        text = (
+            f"calls {backend.service!r} with TLS, but the port's name, its appProtocol or another route says that it "
+            "has none, so nothing answers"
+        )
+        reference.document.note(reference.path, text, DENIES_MORE)
         return None
     tls = msgspec.structs.replace(ingress_routes.UNVERIFIED_TLS, http2=needs_grpc)
     return HTTPService(backend.service, port=backend.port, tls=tls, as_http=True)

@@ -19,6 +19,8 @@ from mesh.entries.api_gateways import hosts_of
 from mesh.explain.requests import Request, matches
 from mesh.hosts import ANY, common_hosts, most_specific_listener
 from mesh.snapshot.gateway_routes import has_consul_order, ranked_matches
+from model.names import EntryKey
+from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
 from tests.support.sampling import sample_size
 
@@ -372,3 +374,21 @@ def test_backends_get_the_address_of_the_client_and_the_protocol_of_the_annotati
     assert rule.filters.headers[-1].set.keys() == {"X-Forwarded-For", "X-Real-IP"}
     assert rule.services[0].tls.insecure_skip_verify
     assert [entry.protocol for entry in synced.entries("service-defaults")] == ["grpc"]
+
+
+@pytest.mark.parametrize(
+    ("name", "answer"),
+    [("konghq.com/plugins", "500"), ("cloud.google.com/backend-config", "500"), ("konghq.com/read-timeout", "own")],
+)
+def test_a_restriction_on_the_service_closes_the_paths_that_lead_there(name: str, answer: str) -> None:
+    service = annotated(document("Service", "own", "ports: [{name: web, port: 80}]"), {name: "a"})
+    served = ingress("one", "x.test Prefix / a", "x.test Prefix /own own")
+    assert [ask(sync(service, served), f"http://x.test{path}") for path in ("/", "/own")] == ["a", answer]
+    assert ask(sync(service, annotated(served, {WAIVER: name})), "http://x.test/own") == "own"
+
+
+def test_a_controller_that_finds_a_bound_gateway_goes_on_translating() -> None:
+    earlier = sync(ingress("one", "x.test Prefix / a"))
+    bound = BoundAPIGatewayConfigEntry(kind="bound-api-gateway", name="gateway.lictor.ingress.ours")
+    earlier._written.entries[EntryKey(bound.kind, bound.name, "")] = bound
+    assert not Synced(ingress_class(), after=earlier).entries("http-route")

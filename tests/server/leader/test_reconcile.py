@@ -154,6 +154,17 @@ async def test_an_invited_host_takes_over_the_restored_node_of_another_agent_wit
     assert (node.id, node.address, len(server.store.catalog.instances)) == (NODE_ID, MEMBER.address, 1)
 
 
+async def test_a_member_of_raft_takes_over_the_restored_node_with_its_name() -> None:
+    server = FakeServer()
+    node_id = server.raft.servers[0].id
+    own = {"node": "n1", "id": "c" + NODE_ID[1:], "address": "10.0.0.9", "check": serf_check("n1", alive=True)}
+    await server.call("Catalog.Register", **own)
+    member = dataclasses.replace(MEMBER, tags=client_tags(node_id, "dc1", "1.16.4"))
+    await Reconciler(server, server.raft).reconcile_member(member)
+    node = server.store.catalog.node("n1")
+    assert (node.id, node.address) == (node_id, MEMBER.address)
+
+
 async def test_many_members_are_registered_together_and_each_name_in_order() -> None:
     server = FakeServer()
     members = [

@@ -599,7 +599,7 @@ def test_bad_documents_do_not_block_others(kubernetes: ControlPlane) -> None:
 
 def test_deleting_the_manifests_keeps_the_data_or_leaves_nothing(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "deployment", "--all")
-    kubernetes.kubectl("delete", "--ignore-not-found", "-l", "!lictor.io/keep", "-f", "-", text=manifests())
+    kubernetes.kubectl("delete", "--ignore-not-found", "-l", "!lictor.io/keep", "-f", "-", text=manifests(*VALUES))
     kubernetes.until(lambda: not kubernetes.get("pods", "-n", "lictor"), "lictor has stopped")
     assert kubernetes.get("pvc", "-n", "lictor") and kubernetes.get("secret", "lictor", "-n", "lictor")["data"]
     assert kubernetes.get("crd", "serviceintentions.consul.hashicorp.com")

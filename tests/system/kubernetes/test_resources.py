@@ -67,7 +67,8 @@ def admitted(kubernetes, namespace, own, whole=None, **annotations):
         ("quota", BURSTABLE, BURSTABLE, {}, "Burstable"),
         ("ranges", BURSTABLE, None, {}, "Burstable"),
         ("ranges", BURSTABLE, None, {"proxyCPULimit": "700m"}, "Burstable"),
-        ("ranges", {}, None, {}, "Guaranteed"),
+        ("ranges", GUARANTEED, None, {}, "Guaranteed"),
+        ("ranges", {}, None, {}, "Burstable"),  # Only the range's defaults would make it Guaranteed.
     ],
 )
 def test_a_pod_is_admitted_with_its_proxy_and_keeps_its_class(kubernetes, namespace, own, whole, annotations, qos):

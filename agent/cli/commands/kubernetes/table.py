@@ -167,8 +167,9 @@ COMMANDS: dict[str, Command] = {
         ),
         about="""
 Prints all objects of an installation: read it, store it in Git, or pipe it into kubectl. It contains no
-secrets; the first server creates them in the cluster. The second command uninstalls lictor, and keeps its data. Without
-the selector it would delete the namespace and the definitions, and with them all volumes, keys and documents.
+secrets; the first server creates them in the cluster. With the same flags, the second command uninstalls lictor, and
+keeps its data. Without the selector it would delete the namespace and the definitions, and with them all volumes, keys
+and documents.
 
     $ lictor kubernetes manifests | kubectl apply -f -
     $ lictor kubernetes manifests | kubectl delete --ignore-not-found -l '!lictor.io/keep' -f -

@@ -17,6 +17,7 @@ from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import compile_offline
 from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS, group_by_class
+from kubernetes_controller.gateways.objects import CONTROLLER
 from kubernetes_controller.other_meshes import switches, takeover
 from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.container_names import is_injected
@@ -101,6 +102,8 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]
     if any(forbidding_level(workload.namespace.labels) for workload in workloads):
         flags.append("-node-redirect")
+    if switches.ISTIO not in meshes and any(_is_own_class(item) for item, _ in valid):
+        flags.append("-gateways")
     return Review(flags, workloads, findings)
 
 
@@ -251,6 +254,11 @@ def _check_ingress_classes(objects: Sequence[tuple[_Object, Metadata]]) -> Itera
         names = shorten([f"{about.namespace or 'default'}/{about.name}" for about in skipped])
         text = f"{len(skipped)} not checked, because another controller keeps serving their class: {names}"
         yield Finding(DIFFERS, "Ingresses", text, "To move them, check them together with lictor's IngressClass.")
+
+
+def _is_own_class(item: _Object) -> bool:
+    spec = item.get("spec")
+    return isinstance(spec, dict) and CONTROLLER in (spec.get("controller"), spec.get("controllerName"))
 
 
 def _is_gateway_of_istio(item: _Object) -> bool:

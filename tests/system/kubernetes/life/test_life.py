@@ -160,6 +160,8 @@ def test_a_restore_brings_back_the_keys_but_no_right_that_was_taken_away(story):
         story.wait_for_proxies()
     story.expect_key()
     assert story.list_workloads() == workloads
+    addresses = [kubernetes.get("pod", name, "-n", "lictor")["status"]["podIP"] for name in SERVERS]
+    kubernetes.until(lambda: set(addresses) <= set(story.lictor("catalog", "nodes").split()), "the servers are listed")
     story.traffic.deny("later", "/nothing")
     story.traffic.wait_for_calls("/later")
     story.denied_paths.remove("/later")
