@@ -35,6 +35,7 @@ from server.endpoints.namespaces.default_archive import keep_default
 from server.endpoints.namespaces.obstacles import find_older_agents, require_none
 from server.endpoints.operator.restored_access import capture_membership, keep_access
 from server.endpoints.operator.restored_keys import capture_keys, keep_keys
+from server.endpoints.operator.restored_namespaces import keep_ids, list_mirrored
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -207,11 +208,16 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
     is_secondary = context.primary_datacenter != context.datacenter
     keys, management_secret = capture_keys(context.fsm.store, is_secondary), context.management_secret
     hold_keys, hold_id = login_holds.list_keys(context.fsm.store), context.uuid()
+    mirrored = list_mirrored(context.fsm.store)
 
     def adapt(store: Store, meta: ArchiveMeta) -> bool:
-        has_kept_keys = keep_keys(store, keys)
-        has_holds = login_holds.hold_all(store, hold_keys, hold_id)
-        return keep_access(store, meta, caller, membership, management_secret) or has_kept_keys or has_holds
+        changes = (
+            keep_keys(store, keys),
+            login_holds.hold_all(store, hold_keys, hold_id),
+            keep_ids(store, mirrored),
+            keep_access(store, meta, caller, membership, management_secret),
+        )
+        return any(changes)
 
     index, records, has_namespaces = await asyncio.to_thread(_read_archive, context, archive, can_unstash, adapt)
     if has_namespaces and not context.fsm.store.namespaces.enabled:

@@ -11,7 +11,7 @@ from tests.support.kubernetes.images import make_small_images, write_archive
 from tests.support.kubernetes.real_node import RealCluster, need_real_node
 from tests.support.process import LICTOR
 from tests.support.tools import need_program
-from tests.system.kubernetes.life.story import EARLIER_IMAGE, NEW_VALUES, Story
+from tests.system.kubernetes.life.story import EARLIER_IMAGE, NEW_VALUES, VALUES, Story
 from tests.system.kubernetes.life.traffic import MODES
 from tests.system.upgrade.releases import checkout, program
 
@@ -60,9 +60,12 @@ def test_an_upgrade_from_0_8_loses_nothing(story):
     story.kubernetes.until(lambda: "X-Forwarded-For" in story.lictor(*read), "0.9 has translated the Ingress again")
 
 
-def test_a_rollback_to_the_chart_of_0_8_changes_nothing(story):
-    with story.step("a rollback to 0.8"):
+def test_the_way_back_to_0_8_is_an_upgrade_to_its_chart(story):
+    with story.step("back to 0.8, and forth"):
         assert "Error" in story.kubernetes.helm("rollback", "lictor", "1", check=False)
+        story.kubernetes.helm("upgrade", "lictor", story.earlier_chart, VALUES, f"--set=global.image={EARLIER_IMAGE}")
+        story.wait_for_lictor()
+        story.expect_key()
         upgrade(story)
         story.wait_for_lictor()
     story.expect_key()
