@@ -31,9 +31,9 @@ _RESTRICTS_AT_CONTROLLER = re.compile(
 _NEVER_RESTRICTS = re.compile(r"cors|ssl-(negotiation-)?policy$|limit-(white|allow)list$")
 _FOR_HOST = re.compile(r"auth-tls|client-(ca|cert)|verify-client|mtls|mutual-auth|tls\.options|server-snippet")
 """The restrictions that other controllers apply to all paths of a host."""
-_READ_AT_SERVICES = re.compile(r"^(konghq\.com|alb\.ingress\.kubernetes\.io|haproxy\.org)/")
-_GOOGLE_BACKEND = re.compile(r"cloud\.google\.com/backend-config$")
-"""Names an object that may have a login or a firewall."""
+_READ_AT_SERVICES = re.compile(r"(konghq\.com|(alb\.)?ingress\.kubernetes\.io|haproxy[^/]*)/")
+_ONLY_AT_SERVICES = re.compile(r"cloud\.google\.com/backend-config$|^konghq\.com/path$")
+"""The first names an object that may have a login or a firewall; the second confines requests to a path."""
 _DIVERTS = re.compile(
     r"/(rewrite-target|(path-)?rewrites?|strip-path|backend-path-prefix|(permanent|temporal|request)-redirect|redirect-to)$"
 )
@@ -146,8 +146,8 @@ def list_service_restrictions(annotations: Mapping[str, str]) -> list[str]:
     return [
         name
         for name, value in sorted(annotations.items())
-        if _GOOGLE_BACKEND.search(name)
-        or (_READ_AT_SERVICES.match(name) and find_effect(name, value) == Effect.RESTRICTS)
+        if _ONLY_AT_SERVICES.search(name)
+        or (_READ_AT_SERVICES.match(name) and find_effect(name, value) in (Effect.RESTRICTS, Effect.DIVERTS))
     ]
 
 

@@ -1,6 +1,7 @@
 """Composes the documents of the Gateway API that serve the hosts of an IngressClass."""
 
 import hashlib
+import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -14,11 +15,9 @@ _HTTP = "http"
 _FORGEABLE = [
     *("X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded", "X-Scheme", "Proxy"),
     *("X-Original-Forwarded-For", "X-Original-Forwarded-Host"),
-    # To CGI, WSGI and PHP, these are the same as the headers with hyphens.
-    *("X_Forwarded_For", "X_Forwarded-For", "X-Forwarded_For", "X_Real_IP", "X_Real-IP", "X-Real_IP"),
 ]
 """Other controllers overwrite these headers, so backends may trust them. `name_client` sets the first one again."""
-_SANITIZE = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": _FORGEABLE}}
+_MOST_TRUSTED = ["X-Real-IP", *(f"X-Forwarded-{name}" for name in ("For", "Host", "Port", "Proto", "Client-Cert"))]
 _TO_HTTPS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 308}}
 
 
@@ -30,6 +29,16 @@ class _RouteKey(NamedTuple):
     is_closure: bool = False
     """Whether the rules close requests beside the Ingress's paths, with and without TLS. Servers before 0.9 may refuse
     such a route, and must still serve the others."""
+
+
+def _list_underscore_forms(header: str) -> list[str]:
+    """Return the other names that CGI, WSGI and PHP take for a header's."""
+    choices = [("-", "_") if character == "-" else (character,) for character in header]
+    return ["".join(form) for form in itertools.product(*choices) if "_" in form]
+
+
+_REMOVED = [*_FORGEABLE, *(form for header in _MOST_TRUSTED for form in _list_underscore_forms(header))]
+_SANITIZE = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": _REMOVED}}
 
 
 def _document(kind: str, key: Key, spec: Mapping[str, Any], **metadata: Any) -> dict[str, Any]:

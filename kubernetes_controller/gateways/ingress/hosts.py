@@ -42,7 +42,7 @@ _CLOSING = {
     Effect.DIVERTS: "rewrites or redirects requests, which needs an HTTPRoute here",
     Effect.DIVERTS_ROOT: "redirects requests, which needs an HTTPRoute here",
 }
-_ADVICE = f"To go without it, name it in the annotation {WAIVER}"
+_ADVICE = f"To go without it, name it in the Ingress's annotation {WAIVER}"
 _MAX_NAMED_PATHS = 10
 
 

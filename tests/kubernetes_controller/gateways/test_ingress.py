@@ -372,13 +372,19 @@ def test_backends_get_the_address_of_the_client_and_the_protocol_of_the_annotati
     synced = sync(nginx(ingress("one", "x.test Prefix / a"), backend_protocol="GRPCS"))
     ((rule,),) = (route.rules for route in synced.entries("http-route"))
     assert rule.filters.headers[-1].set.keys() == {"X-Forwarded-For", "X-Real-IP"}
+    assert {"X_Forwarded-For", "X_Forwarded_Client_Cert"} < set(rule.filters.headers[0].remove)
     assert rule.services[0].tls.insecure_skip_verify
     assert [entry.protocol for entry in synced.entries("service-defaults")] == ["grpc"]
 
 
 @pytest.mark.parametrize(
     ("name", "answer"),
-    [("konghq.com/plugins", "500"), ("cloud.google.com/backend-config", "500"), ("konghq.com/read-timeout", "own")],
+    [
+        ("konghq.com/plugins", "500"),
+        ("haproxy.org/path-rewrite", "500"),
+        ("cloud.google.com/backend-config", "500"),
+        ("konghq.com/read-timeout", "own"),
+    ],
 )
 def test_a_restriction_on_the_service_closes_the_paths_that_lead_there(name: str, answer: str) -> None:
     service = annotated(document("Service", "own", "ports: [{name: web, port: 80}]"), {name: "a"})
