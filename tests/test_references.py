@@ -21,8 +21,9 @@ OTHERS = {
     *("rpc.enable_streaming", "agent.tls.cert.expiry", "agent.tls.cert.lifetime", "agent.checks.critical"),
     *("rpc.query", "rpc.rate_limit.exceeded", "rpc.rate_limit.log_dropped", "rpc.server.call", "server.isLeader"),
     *("rpc.request_error", "server.DC.DOMAIN", "server.DC.consul", "server.dc1.consul"),
+    *("server.replicas", "server.snapshotAgent.enabled", "server.snapshotAgent.configSecret"),
 }
-"""Names in backticks that look like modules: a configuration key, metrics, DNS names."""
+"""Names in backticks that look like modules: a configuration key, metrics, DNS names, values of the chart."""
 NAME = re.compile(rf"`((?!\w+\.(?:py|json|pem)\b)(?:{'|'.join(PACKAGES)})(?:\.\w+)+)(?:\(.*\))?`")
 FILE = re.compile(r"`((?!lictor/|lictor_)(?:[\w.-]+/)*[\w-]+\.py)\b[^`/]*`")
 """Paths below `lictor/` belong to a wheel."""

@@ -19,7 +19,7 @@ class InstanceSteering(msgspec.Struct, frozen=True, omit_defaults=True):
     prefers_node: bool = False
     """`trafficDistribution: PreferSameNode`."""
     zones: tuple[str, ...] = ()
-    """The zones whose calls it should get, by `trafficDistribution` or by topology aware routing."""
+    """The zones whose calls it should get, by the Service's traffic distribution or topology aware routing."""
     node_address: str = ""
 
 

@@ -28,6 +28,8 @@ ALONE = (
     "tests/system/benchmarks/test_overload_benchmark.py",
 )
 """Modules and folders that run after the others, one test at a time."""
+ONLY_IN_ALL = ("tests/system/kubernetes/life/test_life.py",)
+"""Stories that cannot be split, and leave the budget no room for others. `--all` and their areas run them."""
 
 
 class Reason(Enum):
@@ -89,6 +91,8 @@ def fill_budget(ranked: Iterable[str], records: Mapping[str, Record], minutes: f
     """Take each module, in the given order, that still fits."""
     chosen: list[str] = []
     for module in ranked:
+        if module in ONLY_IN_ALL:
+            continue
         if module in ALWAYS or estimate_minutes([*chosen, module], records) <= minutes:
             chosen.append(module)
     return chosen

@@ -120,5 +120,6 @@ def test_every_source_folder_belongs_to_an_area():
 
 def test_every_module_fits_the_budget():
     records = read_records(ROOT)
-    minutes = {module: budget.estimate_minutes({*ALWAYS, module}, records) for module in list_modules(ROOT)}
+    modules = [module for module in list_modules(ROOT) if module not in budget.ONLY_IN_ALL]
+    minutes = {module: budget.estimate_minutes({*ALWAYS, module}, records) for module in modules}
     assert [module for module in minutes if minutes[module] > budget.BUDGET_MINUTES] == [], "split these"
