@@ -158,7 +158,7 @@ def test_a_restore_brings_back_the_keys_but_no_right_that_was_taken_away(story):
     kubernetes, workloads = story.kubernetes, story.list_workloads()
     names = kubernetes.kubectl("exec", "-n", "lictor", SNAPSHOTS, "--", "ls").split()
     assert len(names) >= 2, "the schedule has saved one, too"
-    with story.step("restore", may_fail_calls=True):  # A proxy that misses a denial closes its ports.
+    with story.step("restore"):
         story.lictor("snapshot", "restore", max(names), pod=SNAPSHOTS)
         story.wait_for_proxies()
     story.expect_key()
@@ -170,7 +170,7 @@ def test_a_restore_brings_back_the_keys_but_no_right_that_was_taken_away(story):
     story.denied_paths.remove("/later")
     story.lictor("snapshot", "save", "/tmp/open.snap")
     story.deny_later_path()
-    with story.step("restore of a state in which the Pods' tokens are valid", may_fail_calls=True):
+    with story.step("restore of a state in which the Pods' tokens are valid"):
         story.lictor("snapshot", "restore", "/tmp/open.snap")
         story.wait_for_proxies()
 
