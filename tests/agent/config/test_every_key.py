@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
+import pytest
 
 from agent.config import gossip_settings, settings
 from agent.config.build import build_config
@@ -18,6 +19,8 @@ from agent.config.settings_reader import SettingsReader
 from agent.config.sources import merge_sources
 from agent.config.warnings import find_ignored_keys
 from model.feature_gates import FEATURES
+from model.structs.connect import CAConfiguration, CARoot
+from model.structs.trust import TrustExport, encode_trust
 from tests.support.sampling import sample
 from tests.support.tools import ROOT
 
@@ -37,8 +40,9 @@ TESTED_ELSEWHERE = (
     "segments.",
     "ui_config.metrics_proxy.add_headers.",
     "auto_config.authorization.static.",
+    "connect.initial_trust_file",
 )
-"""The fields of list items, and those of an auth method."""
+"""The fields of list items, those of an auth method, and a key that needs a file."""
 
 SERVER = {"server": True, "primary_datacenter": "other"}
 CONTEXTS: list[dict[str, Any]] = [
@@ -102,6 +106,15 @@ def list_supported_keys() -> Iterator[str]:
 def test_every_supported_key_changes_the_configuration() -> None:
     keys = [key for key in list_supported_keys() if key not in WITHOUT_EFFECT]
     assert not [key for key in sample(keys) if not has_effect(key)]
+
+
+def test_the_initial_trust_is_read_from_its_file(tmp_path) -> None:
+    trust = TrustExport(CAConfiguration(cluster_id="a"), [CARoot(active=True)])
+    (file := tmp_path / "export").write_text(encode_trust(trust))
+    assert build(nest("connect.initial_trust_file", str(file))).initial_trust == trust
+    file.write_text("junk")
+    with pytest.raises(ConfigError, match="is not an export of the CA"):
+        build(nest("connect.initial_trust_file", str(file)))
 
 
 def test_every_flag_sets_a_key() -> None:
