@@ -146,7 +146,7 @@ SETTINGS = (
     Setting(
         "server.extraConfig",
         None,
-        "More configuration of the servers, as a map or a string of JSON. It replaces the chart's own.",
+        "More configuration of the servers, as a map or a string of JSON. Its keys override the chart's own.",
         _MAP,
     ),
     Setting(
