@@ -35,11 +35,11 @@ async def test_three_servers_survive_the_loss_of_the_leader(tmp_path: Path) -> N
     leader = await the_leader(hosts)
     await asyncio.gather(*(leader.node.propose(b"%d" % n) for n in range(200)))
     follower = next(host for host in hosts if host is not leader)
+    await until_async(lambda: follower.fsm.lines == leader.fsm.lines)  # The other follower may have made the quorum.
     with pytest.raises(NotLeader) as refused:
         await follower.node.propose(b"no")
     assert refused.value.leader_address == leader.addresses[leader.name]
     assert await leader.node.read_barrier() >= 200
-    await until_async(lambda: follower.fsm.lines == leader.fsm.lines)
 
     await leader.stop()
     rest = [host for host in hosts if host is not leader]
