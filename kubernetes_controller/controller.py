@@ -25,6 +25,7 @@ from kubernetes_controller.documents.protocols import ProtocolSync
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
+from kubernetes_controller.manual_rules import ManualRules
 from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_namespaces, mirrored_from
 from kubernetes_controller.namespaces import can_default_to_mirroring
 from kubernetes_controller.on_demand.planner import Planner
@@ -163,6 +164,8 @@ async def _run_term(context: ControllerContext, planner: Planner) -> None:
     if settings.own_servers:
         keep_trust(context)
     repairs = {"registrations": services.is_compared, "protocols": protocols.is_idle, "documents": entries.is_submitted}
+    if settings.own_servers and settings.auth_method:
+        repairs["manual rules"] = ManualRules(context, keeper, entries.is_submitted).is_written
     hold = HoldKeeper(context, repairs)
     await retry("reading the hold on logins", hold.begin)
     prepare = partial(_prepare_servers, context, keeper)

@@ -17,6 +17,8 @@ MAX_ATTEMPTS = 20
 CA, CA_KEY = "ca.crt", "ca.key"
 TRUST_SECRET, TRUST = "lictor-mesh-ca", "export"
 """The Secret with the mesh's trust domain, roots and keys, and its only key."""
+RULES_SECRET = "lictor-manual-rules"
+"""The Secret with a copy of the intentions and workload policies that have no documents."""
 VALIDITY_DAYS = 36_500
 RENEWAL_DAYS = 3650
 """A CA with less than these left is renewed at a process's start, so that none ends while a process runs."""

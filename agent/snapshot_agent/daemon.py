@@ -9,6 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Coroutine
+from datetime import datetime
 from functools import partial
 from typing import Any, BinaryIO, NamedTuple
 
@@ -40,6 +41,7 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from http_client.clouds.errors import CloudError
 from kv.client import Lock, LockError
+from model.acl.identities import ANONYMOUS_ID
 from model.go.durations import SECOND
 from model.go.errors import go_text
 from model.kinds import CRITICAL, PASSING
@@ -210,7 +212,7 @@ class SnapshotSaver:
             except (CloudError, OSError) as error:
                 problem = f"{store.name}: {describe_error(error)}"
             else:
-                reason = rotate(store, self._settings.retain, snapshot_id) if self._settings.retain else ""
+                reason = self._rotate(store, snapshot_id) if self._settings.retain else ""
                 if not reason:
                     return Outcome(True)
                 problem = f"{store.name}: cannot delete old snapshots: {reason}"
@@ -221,6 +223,19 @@ class SnapshotSaver:
                 )
                 time.sleep(ATTEMPT_PAUSE * attempt)
         return Outcome(is_saved, problem)
+
+    def _rotate(self, store: SnapshotStore, snapshot_id: int) -> str:
+        """Delete old snapshots; returns a problem or ""."""
+        try:
+            state_created_at = self._read_creation_time() if self._settings.retain_lost_state else 0
+        except ApiError as error:
+            return "the age of the servers' state is unknown: " + " ".join(str(error).split())
+        return rotate(store, self._settings.retain, snapshot_id, state_created_at)
+
+    def _read_creation_time(self) -> int:
+        """Return when the servers began their state: the first leader creates the anonymous token. Raises ApiError."""
+        token = self._api.get(f"/v1/acl/token/{ANONYMOUS_ID}")
+        return int(datetime.fromisoformat(token["CreateTime"]).timestamp() * SECOND)
 
 
 class _Job(NamedTuple):

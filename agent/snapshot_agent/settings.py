@@ -121,6 +121,7 @@ class SnapshotSettings(_Stanza, frozen=True):
 
     interval: str = "1h"
     retain: int = 30
+    retain_lost_state: bool = False
     stale: bool = False
     service: str = "consul-snapshot"
     deregister_after: str = "72h"
@@ -192,6 +193,7 @@ _KEYS = {
         "snapshot",
     ),
     "encrypt-to": "snapshot",
+    "retain-lost-state": "snapshot",
     "syslog-facility": "log",
 }
 """Flags that map to a key of the same name, and their stanzas."""

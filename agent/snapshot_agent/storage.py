@@ -54,21 +54,22 @@ def snapshot_ids(names: Iterable[str]) -> list[int]:
     return [int(match[1]) for name in names if (match := _NAME.fullmatch(name))]
 
 
-def find_outdated(names: Iterable[str], retain: int) -> list[str]:
-    """Return the names of all snapshots but the last `retain`; other files are ignored. Pure."""
-    by_id = sorted((int(match[1]), name) for name in names if (match := _NAME.fullmatch(name)))
-    return [name for _, name in by_id[: max(0, len(by_id) - retain)]]
+def find_outdated(names: Iterable[str], retain: int, state_created_at: int = 0) -> list[str]:
+    """Return the names of all snapshots but the last `retain`, and the last one before `state_created_at`. Pure."""
+    ids = sorted(snapshot_ids(names))
+    of_lost_state = max((taken for taken in ids if taken < state_created_at), default=0)
+    return [_file_name(taken) for taken in ids[: max(0, len(ids) - retain)] if taken != of_lost_state]
 
 
-def rotate(store: SnapshotStore, retain: int, snapshot_id: int) -> str:
-    """Delete all snapshots but the last `retain`, and never the one just saved; returns a problem or ""."""
+def rotate(store: SnapshotStore, retain: int, snapshot_id: int, state_created_at: int = 0) -> str:
+    """Delete the snapshots of `find_outdated`, but never the one just saved; returns a problem or ""."""
     try:
         names = store.list_names() or []
     except (CloudError, OSError) as error:
         return describe_error(error)
     problems: list[str] = []
     deadline = time.monotonic() + ROTATION_TIMEOUT
-    for name in find_outdated(names, retain):
+    for name in find_outdated(names, retain, state_created_at):
         if problems and time.monotonic() > deadline:
             break
         try:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.documents.document import DENIES_MORE, Problem, Reference
+from mesh.documents.gateway_api.ingress_routes import NAME_MARK, close_host
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
 from mesh.documents.state import Delta
@@ -60,6 +61,9 @@ class EncodedSubmission(NamedTuple):
         for position, reason in sorted(self.withheld.items()):
             problem = Problem(self.references[position], "", reason, refused=True)
             closure = problem._replace(reason=f"{reason}, so it allows nothing", refused=False, code=DENIES_MORE)
+            if _is_of_ingress(problem.document.name):
+                closure = closure._replace(reason=f"{reason}, so its host is closed")
+                closed.add(position)
             problems.append(closure if position in closed else problem)
         return problems
 
@@ -71,7 +75,7 @@ def encode_submission(
 
     Oversized documents, and if necessary the largest ones in the largest namespace, are withheld so that they do not
     block the others: they get a spec that the servers reject. A policy then closes its services, and other documents
-    stay in force as they were.
+    stay in force as they were. The route of an Ingress is replaced by one that closes its host.
     """
     references = [read_reference(document.value) or _NO_REFERENCE for document in written]
     parts = [_encode(document, reference in migrated) for document, reference in zip(written, references, strict=True)]
@@ -103,11 +107,17 @@ def _encode(document: SourceDocument, migrates: bool) -> bytes:
     return msgspec.json.encode({"Document": document.value, "Names": document.names.results, "Migrate": migrates})
 
 
+def _is_of_ingress(name: str) -> bool:
+    return NAME_MARK in name
+
+
 def _withhold(value: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an invalid placeholder for a document; for a policy, only its scope is kept."""
+    """Return a small placeholder for a document; for a policy, only its scope is kept."""
     kind, spec = value["kind"], value["spec"]
     stub: Any = "withheld"
-    if kind in _RULE_FIELDS and isinstance(spec, dict):
+    if _is_of_ingress(value["metadata"]["name"]):
+        stub = close_host(spec)
+    elif kind in _RULE_FIELDS and isinstance(spec, dict):
         scope = {key: spec[key] for key in _SCOPE_FIELDS if key in spec}
         if len(msgspec.json.encode(scope)) <= _MAX_SCOPE_BYTES:
             stub = {**scope, _RULE_FIELDS[kind]: "withheld"}

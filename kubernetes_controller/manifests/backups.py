@@ -67,6 +67,7 @@ def _container(values: TemplateValues) -> dict[str, Any]:
             "snapshot",
             "agent",
             f"-interval={values.backup_interval}",
+            Commented("The mesh heals after a loss, which may therefore go unnoticed.", "-retain-lost-state"),
             Commented("Its service at a server that it has left does not stay critical.", "-deregister-after=1m"),
             Conditional(values.has_backup_secret, f"-config-file={_CONFIG}/config.json"),
         ],

@@ -15,7 +15,7 @@ from kubernetes_controller.manifests.yaml_text import Conditional, document, doc
 from kubernetes_controller.on_demand.plans import SIZES
 from kubernetes_controller.other_meshes import switches
 from kubernetes_controller.pods.container_names import TOKEN_VOLUME
-from kubernetes_controller.secrets import TRUST_SECRET
+from kubernetes_controller.secrets import RULES_SECRET, TRUST_SECRET
 from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
 from mesh.documents.istio import mesh_config
@@ -45,11 +45,11 @@ def documents(values: TemplateValues) -> Iterator[str]:
             ),
             parts.rule("", "coordination.k8s.io", "leases", "get update", [NAME]),
             parts.rule(
-                "The webhook's CA, and the defaults of this installation; a copy of the mesh's CA.",
+                "The webhook's CA, and the defaults of this installation; copies of the mesh's CA and of manual rules.",
                 "core",
                 "secrets",
                 "get create patch update",
-                [NAME, TRUST_SECRET],
+                [NAME, TRUST_SECRET, RULES_SECRET],
             ),
             parts.rule("The sizes that sleeping Deployments had.", "core", "configmaps", "get create patch", [SIZES]),
         ],

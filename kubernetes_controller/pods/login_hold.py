@@ -9,6 +9,9 @@ from http_client.api.client import AsyncApiClient
 from http_client.api.protocol import ApiError
 from model.errors import UnknownMethod
 
+_AFTER_LOSS = "00000000-"
+"""Begins the ID of a hold on empty servers. Those of a restore are random."""
+
 
 def _path(method: str) -> str:
     return f"/v1/acl/login-hold/{method}"
@@ -28,7 +31,12 @@ async def read_hold(cluster: AsyncApiClient, method: str) -> str | None:
 async def hold_new_method(cluster: AsyncApiClient, method: str) -> None:
     """Put an auth method on hold before it is created: the servers may have lost everything. Raises ApiError."""
     if await read_hold(cluster, method) == "":
-        await cluster.put(_path(method), {"ID": str(uuid.uuid4())})
+        await cluster.put(_path(method), {"ID": _AFTER_LOSS + str(uuid.uuid4())[len(_AFTER_LOSS) :]})
+
+
+def follows_loss(hold: str) -> bool:
+    """Return whether a hold is that of `hold_new_method`, and not of a restore."""
+    return hold.startswith(_AFTER_LOSS)
 
 
 async def release_hold(cluster: AsyncApiClient, method: str, hold: str) -> bool:

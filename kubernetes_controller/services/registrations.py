@@ -216,7 +216,7 @@ def node_registrations(pod: Pod, endpoint: Endpoint, *services: dict[str, Any], 
             "Node": node,
             "Address": pod.status.host_ip,
             "NodeMeta": {SYNTHETIC: "true"},
-            "SkipNodeUpdate": True,
+            "SkipNodeUpdate": not pod.status.host_ip,  # A node may return with another address.
             "Service": instance | locality | tenant,
             "Check": _check(pod.metadata.namespace, instance["ID"], ready, output) | tenant,
         }

@@ -28,9 +28,14 @@ class ObjectStore:
     async def list_all(self, path, **options):
         return [item for key, item in self.objects.items() if key.startswith(f"{path}/")]
 
-    async def merge(self, path, body):
+    async def apply(self, path, body):
         self.writes += 1
         self.objects[path] = {**self.objects.get(path, {}), **body}
         return await self.get(path)
 
-    apply = replace = merge
+    replace = apply
+
+    async def merge(self, path, body):
+        if "data" in body:
+            body = {**body, "data": {**self.objects.get(path, {}).get("data", {}), **body["data"]}}
+        return await self.apply(path, body)

@@ -13,6 +13,8 @@ from mesh.documents.gateway_api.ingress_routes import HTTP, PROTOCOLS
 
 WAIVER = "lictor.io/ignore-annotations"
 """The annotation of an Ingress or its class that lists the names of annotations without effect."""
+_AWS = "alb.ingress.kubernetes.io/"
+_AWS_SCHEME = f"{_AWS}scheme"
 
 # These are searched in names, in lower case.
 _OF_CONTROLLER = re.compile(
@@ -32,6 +34,7 @@ _NEVER_RESTRICTS = re.compile(r"cors|ssl-(negotiation-)?policy$|limit-(white|all
 _FOR_HOST = re.compile(r"auth-tls|client-(ca|cert)|verify-client|mtls|mutual-auth|tls\.options|server-snippet")
 """The restrictions that other controllers apply to all paths of a host."""
 _READ_AT_SERVICES = re.compile(r"(konghq\.com|(alb\.)?ingress\.kubernetes\.io|haproxy[^/]*)/")
+_REDIRECTS_AT_SERVICES = re.compile(r"(ingress\.kubernetes\.io|haproxy-ingress\.github\.io)/ssl-redirect$")
 _ONLY_AT_SERVICES = re.compile(r"cloud\.google\.com/backend-config$|^konghq\.com/path$")
 """The first names an object that may have a login or a firewall; the second confines requests to a path."""
 _DIVERTS = re.compile(
@@ -86,6 +89,12 @@ class Effect(enum.Enum):
     """Its controller redirects the requests, or passes them on with another path."""
     DIVERTS_ROOT = enum.auto()
     UNKNOWN = enum.auto()
+    INTERNAL_BY_DEFAULT = enum.auto()
+    """It is missing, so its controller's load balancer is internal, unless other objects make that public."""
+
+
+UNCERTAIN = Effect.UNKNOWN, Effect.INTERNAL_BY_DEFAULT
+"""The effects that close paths although the other controller may have served them."""
 
 
 class AnnotationEffects(NamedTuple):
@@ -130,9 +139,11 @@ def review_annotations(annotations: Mapping[str, str], of_class: Mapping[str, st
     """Sort the annotations of an Ingress; `of_class` are those of its IngressClass."""
     waived = {*list_waived(annotations), *list_waived(of_class)}
     names: dict[Effect, list[str]] = {effect: [] for effect in Effect}
-    for name, value in sorted(annotations.items()):
-        effect = find_effect(name, value)
-        names[Effect.HARMLESS if name in waived and effect != Effect.NONE else effect].append(name)
+    for name, effect in find_effects(annotations).items():
+        if name not in waived or effect == Effect.NONE:
+            names[effect].append(name)
+        elif name in annotations:
+            names[Effect.HARMLESS].append(name)
     return AnnotationEffects(names, annotations, waived)
 
 
@@ -149,6 +160,23 @@ def list_service_restrictions(annotations: Mapping[str, str]) -> list[str]:
         if _ONLY_AT_SERVICES.search(name)
         or (_READ_AT_SERVICES.match(name) and find_effect(name, value) in (Effect.RESTRICTS, Effect.DIVERTS))
     ]
+
+
+def list_service_redirects(annotations: Mapping[str, str]) -> list[str]:
+    """Return the annotations of a backend's Service by which another controller redirects its paths to HTTPS."""
+    return [
+        name
+        for name, value in sorted(annotations.items())
+        if _REDIRECTS_AT_SERVICES.match(name) and find_effect(name, value) == Effect.NEEDS_HTTPS
+    ]
+
+
+def find_effects(annotations: Mapping[str, str]) -> dict[str, Effect]:
+    """Return what follows from each annotation of an Ingress, and from one that is missing."""
+    effects = {name: find_effect(name, value) for name, value in sorted(annotations.items())}
+    if any(name.startswith(_AWS) for name in annotations):
+        effects.setdefault(_AWS_SCHEME, Effect.INTERNAL_BY_DEFAULT)
+    return effects
 
 
 def find_effect(name: str, value: str) -> Effect:

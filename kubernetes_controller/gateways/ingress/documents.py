@@ -1,44 +1,36 @@
 """Composes the documents of the Gateway API that serve the hosts of an IngressClass."""
 
+import enum
 import hashlib
-import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from kubernetes_controller.gateways.ingress.paths import Match, PathTarget
 from kubernetes_controller.gateways.objects import GROUP, Key
 from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL, EXCEPT, HTTP, NAME_MARK
+from mesh.documents.submissions import MAX_DOCUMENT
 from mesh.hosts import ANY, most_specific_listener
 
 _HTTP = "http"
-_FORGEABLE = [
-    *("X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded", "X-Scheme", "Proxy"),
-    *("X-Original-Forwarded-For", "X-Original-Forwarded-Host"),
-]
-"""Other controllers overwrite these headers, so backends may trust them. `name_client` sets the first one again."""
-_MOST_TRUSTED = ["X-Real-IP", *(f"X-Forwarded-{name}" for name in ("For", "Host", "Port", "Proto", "Client-Cert"))]
+_MAX_RULE_BYTES = MAX_DOCUMENT // 2
+"""The size of all rules of one route. The rest of a document is for the results of its look-ups."""
 _TO_HTTPS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 308}}
 
 
-class _RouteKey(NamedTuple):
-    """What the rules of one HTTPRoute have in common."""
+class _Purpose(enum.Enum):
+    """What the rules of one HTTPRoute are for. The values are part of the routes' names."""
 
-    ingress: Key
-    redirects: bool = False
-    is_closure: bool = False
-    """Whether the rules close requests beside the Ingress's paths, with and without TLS. Servers before 0.9 may refuse
-    such a route, and must still serve the others."""
-
-
-def _list_underscore_forms(header: str) -> list[str]:
-    """Return the other names that CGI, WSGI and PHP take for a header's."""
-    choices = [("-", "_") if character == "-" else (character,) for character in header]
-    return ["".join(form) for form in itertools.product(*choices) if "_" in form]
-
-
-_REMOVED = [*_FORGEABLE, *(form for header in _MOST_TRUSTED for form in _list_underscore_forms(header))]
-_SANITIZE = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": _REMOVED}}
+    PATHS = "False"
+    """The paths of an Ingress; if some of them need HTTPS, only those."""
+    REDIRECTS = "True"
+    PLAIN_PATHS = "False plain"
+    """The paths that need no HTTPS, beside others that do."""
+    CLOSURES = "False closed"
+    """They close requests beside the Ingress's paths. Servers before 0.9 may refuse such a route, and must still serve
+    the others."""
 
 
 def _document(kind: str, key: Key, spec: Mapping[str, Any], **metadata: Any) -> dict[str, Any]:
@@ -89,7 +81,7 @@ def _compose_host(
 ) -> Iterator[tuple[Key, dict[str, Any]]]:
     """Yield routes for the requests to a host whose authority matches a `pattern`; `secured` are its TLS listeners."""
     headers = [{"type": "RegularExpression", "name": ":authority", "value": pattern}] if pattern else []
-    routes: dict[_RouteKey, list[dict[str, Any]]] = {}
+    routes: dict[tuple[Key, _Purpose], list[dict[str, Any]]] = {}
     redirecting = {target.ingress for target in paths.values() if target.needs_https}
     protocols = {target.ingress: target.protocol for target in paths.values() if target.backend}
     for (kind, value), target in paths.items():
@@ -98,22 +90,41 @@ def _compose_host(
         ]
         rule = {"matches": [{"path": {"type": kind, "value": value}, "headers": [*headers, *exceptions]}]}
         backends = [{"name": target.backend[0], "port": target.backend[1]}] if target.backend else []
-        served = {**rule, "backendRefs": backends, "filters": [_SANITIZE], "timeouts": {"request": "0s"}}
-        is_closure = target.is_remainder or (target.ingress in redirecting and not target.needs_https)
-        key = _RouteKey(target.ingress, is_closure=is_closure)
-        routes.setdefault(key, []).append(served)
+        served = {**rule, "backendRefs": backends, "timeouts": {"request": "0s"}}
+        purpose = _Purpose.PATHS
+        if target.is_remainder:
+            purpose = _Purpose.CLOSURES
+        elif target.ingress in redirecting and not target.needs_https:
+            purpose = _Purpose.PLAIN_PATHS
+        routes.setdefault((target.ingress, purpose), []).append(served)
         if target.needs_https:
-            routes.setdefault(key._replace(redirects=True), []).append({**rule, "filters": [_TO_HTTPS]})
-    for key, rules in routes.items():
+            routes.setdefault((target.ingress, _Purpose.REDIRECTS), []).append({**rule, "filters": [_TO_HTTPS]})
+    for (ingress, purpose), rules in routes.items():
         sections = [_HTTP, *secured]
-        if key.redirects:
+        if purpose == _Purpose.REDIRECTS:
             sections = [_HTTP]
-        elif key.ingress in redirecting and not key.is_closure:
+        elif purpose == _Purpose.PATHS and ingress in redirecting:
             sections = list(secured)
+        if not sections:
+            continue
         parents = [{"namespace": gateway[0], "name": gateway[1], "sectionName": name} for name in sections]
-        spec = {"parentRefs": parents, "hostnames": [] if host == ANY else [host], "rules": rules}
-        purpose = f"{host} {pattern} {key.redirects}" + (" closed" if key.is_closure else "")
-        name = f"{key.ingress[1]}{NAME_MARK}{hashlib.sha256(purpose.encode()).hexdigest()[:12]}"
-        if parents:
-            annotations = {BACKEND_PROTOCOL: protocols.get(key.ingress, HTTP)}
-            yield key.ingress, _document("HTTPRoute", (key.ingress[0], name), spec, annotations=annotations)
+        annotations = {BACKEND_PROTOCOL: protocols.get(ingress, HTTP)}
+        for number, part in enumerate(_divide(rules)):
+            spec = {"parentRefs": parents, "hostnames": [] if host == ANY else [host], "rules": part}
+            identity = f"{host} {pattern} {purpose.value}" + (f" {number}" if number else "")
+            name = f"{ingress[1]}{NAME_MARK}{hashlib.sha256(identity.encode()).hexdigest()[:12]}"
+            yield ingress, _document("HTTPRoute", (ingress[0], name), spec, annotations=annotations)
+
+
+def _divide(rules: Sequence[dict[str, Any]]) -> list[list[dict[str, Any]]]:
+    """Return the rules in parts that each fit into a document."""
+    parts: list[list[dict[str, Any]]] = []
+    room = 0
+    for rule in rules:
+        size = len(msgspec.json.encode(rule))
+        if size > room:
+            parts.append([])
+            room = _MAX_RULE_BYTES
+        parts[-1].append(rule)
+        room -= size
+    return parts

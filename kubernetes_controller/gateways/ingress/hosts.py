@@ -7,9 +7,11 @@ import msgspec
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.ingress.annotations import (
+    UNCERTAIN,
     WAIVER,
     AnnotationEffects,
     Effect,
+    list_service_redirects,
     list_service_restrictions,
     list_waived,
     review_annotations,
@@ -39,6 +41,7 @@ SHARED_HOSTS = "lictor.io/shared-hosts"
 _CLOSING = {
     Effect.RESTRICTS: "may restrict access, and lictor cannot enforce that",
     Effect.UNKNOWN: "is not known to be harmless",
+    Effect.INTERNAL_BY_DEFAULT: "is missing, which makes a load balancer of AWS internal",
     Effect.DIVERTS: "rewrites or redirects requests, which needs an HTTPRoute here",
     Effect.DIVERTS_ROOT: "redirects requests, which needs an HTTPRoute here",
 }
@@ -114,7 +117,9 @@ class IngressHosts:
     def _review_annotations(self, ingress: Resource) -> AnnotationEffects:
         """Sort the annotations, and report those without effect."""
         key, effects = ingress.metadata.key, review_annotations(ingress.metadata.annotations, self._class_annotations)
-        tolerated = [name for name in effects.names[Effect.UNKNOWN] if digest(key, name) in self._tolerated]
+        tolerated = [
+            name for effect in UNCERTAIN for name in effects.names[effect] if digest(key, name) in self._tolerated
+        ]
         if ignored := effects.names[Effect.HARMLESS]:
             self.note(key, _name_annotations(ignored), "has no effect", "")
         if tolerated:
@@ -122,16 +127,19 @@ class IngressHosts:
             self.note(key, _name_annotations(tolerated), reason, "")
         for name in (name for name in list_waived(ingress.metadata.annotations) if "/" not in name):
             self.note(key, _name_annotations([WAIVER]), f"needs whole names with their domains, not {name[:64]!r}", "")
-        unknown = [name for name in effects.names[Effect.UNKNOWN] if name not in tolerated]
-        return effects._replace(names={**effects.names, Effect.UNKNOWN: unknown})
+        closing = {effect: [name for name in effects.names[effect] if name not in tolerated] for effect in UNCERTAIN}
+        return effects._replace(names={**effects.names, **closing})
 
     def _add_restrictions(
         self, key: Key, field: str, backend: IngressBackend, effects: AnnotationEffects
     ) -> AnnotationEffects:
         """Return the effects for the paths to a backend, whose Service may have annotations, too."""
         service = self._services.get((key[0], backend.service.name)) if backend.service is not None else None
-        restricting = list_service_restrictions(service.metadata.annotations) if service is not None else []
-        if not (names := [name for name in restricting if name not in effects.waived]):
+        annotations = service.metadata.annotations if service is not None else {}
+        if names := [name for name in list_service_redirects(annotations) if name not in effects.waived]:
+            self.note(key, field, f"is redirected to HTTPS by its Service's {_name_annotations(names)}", "")
+            effects = effects._replace(names={**effects.names, Effect.NEEDS_HTTPS: names})
+        if not (names := [name for name in list_service_restrictions(annotations) if name not in effects.waived]):
             return effects
         reason = f"is closed, as its Service's {_name_annotations(names)} {_CLOSING[Effect.RESTRICTS]}. {_ADVICE}"
         self.note(key, field, reason, DENIES_MORE)
@@ -185,6 +193,7 @@ class IngressHosts:
         closed = {
             Effect.RESTRICTS: ["all of its hosts"] if effects.closes_hosts else [host + path for host, path in paths],
             Effect.UNKNOWN: [host + path for host, path in paths],
+            Effect.INTERNAL_BY_DEFAULT: [host + path for host, path in paths],
             Effect.DIVERTS: [host + path for host, path in paths if effects.list_diverting(path)],
             Effect.DIVERTS_ROOT: [f"exactly {host}/" for host, _ in rules],
         }
@@ -256,7 +265,7 @@ class IngressHosts:
 
 
 def _is_restricted(effects: AnnotationEffects) -> bool:
-    return bool(effects.names[Effect.RESTRICTS] or effects.names[Effect.UNKNOWN])
+    return any(effects.names[effect] for effect in (Effect.RESTRICTS, *UNCERTAIN))
 
 
 def _name_annotations(names: list[str]) -> str:

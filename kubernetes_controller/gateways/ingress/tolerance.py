@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Iterable
 
 from kubernetes_controller.client.objects import Resource, Service
-from kubernetes_controller.gateways.ingress.annotations import Effect, find_effect
+from kubernetes_controller.gateways.ingress.annotations import UNCERTAIN, find_effects
 from kubernetes_controller.gateways.objects import Key
 
 TOLERATED = "lictor.io/tolerated-annotations"
@@ -28,6 +28,6 @@ def find_tolerated(ingresses: Iterable[Resource], service: Service | None) -> fr
     return frozenset(
         digest(ingress.metadata.key, name)
         for ingress in ingresses
-        for name, value in ingress.metadata.annotations.items()
-        if find_effect(name, value) == Effect.UNKNOWN
+        for name, effect in find_effects(ingress.metadata.annotations).items()
+        if effect in UNCERTAIN
     )

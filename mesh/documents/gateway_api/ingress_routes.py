@@ -1,6 +1,8 @@
 """What Ingresses need beyond the Gateway API. The controller asks for it in the HTTPRoutes that it generates."""
 
-from collections.abc import Iterator
+import itertools
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,7 +20,24 @@ EXCEPT = "NotRegularExpression"
 UNVERIFIED_TLS = BackendTLS(insecure_skip_verify=True)
 """An Ingress names no CA, and its backends mostly have certificates that they signed themselves."""
 _CLIENT = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"
-_CLIENT_HEADERS = HTTPHeaderFilter(set={"X-Forwarded-For": _CLIENT, "X-Real-IP": _CLIENT})
+_FORGEABLE = [
+    *("X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Scheme", "Forwarded", "X-Scheme", "Proxy"),
+    *("X-Original-Forwarded-For", "X-Original-Forwarded-Host"),
+]
+"""Other controllers overwrite these headers, so backends may trust them."""
+_MOST_TRUSTED = ["X-Real-IP", *(f"X-Forwarded-{name}" for name in ("For", "Host", "Port", "Proto", "Client-Cert"))]
+
+
+def _list_underscore_forms(header: str) -> list[str]:
+    """Return the other names that CGI, WSGI and PHP take for a header's."""
+    choices = [("-", "_") if character == "-" else (character,) for character in header]
+    return ["".join(form) for form in itertools.product(*choices) if "_" in form]
+
+
+_CLIENT_HEADERS = HTTPHeaderFilter(
+    set={"X-Forwarded-For": _CLIENT, "X-Real-IP": _CLIENT},
+    remove=[*_FORGEABLE, *(form for header in _MOST_TRUSTED for form in _list_underscore_forms(header))],
+)
 
 
 def read_backend_protocol(document: Document) -> str:
@@ -46,6 +65,12 @@ def name_client(rule: HTTPRouteRule) -> HTTPRouteRule:
     if rule.filters.redirect is not None:
         return rule
     return replace(rule, filters=replace(rule.filters, headers=[*(rule.filters.headers or ()), _CLIENT_HEADERS]))
+
+
+def close_host(spec: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the spec of a small route that stands in for one that cannot be served, so that no wider path does."""
+    everything = {"matches": [{"path": {"type": "RegularExpression", "value": "/.*"}}]}
+    return {"parentRefs": spec.get("parentRefs"), "hostnames": spec.get("hostnames"), "rules": [everything]}
 
 
 def is_outdated(entry: object) -> bool:

@@ -35,7 +35,7 @@ from server.endpoints.namespaces.default_archive import keep_default
 from server.endpoints.namespaces.obstacles import find_older_agents, require_none
 from server.endpoints.operator.restored_access import capture_membership, keep_access
 from server.endpoints.operator.restored_keys import capture_keys, keep_keys
-from server.endpoints.operator.restored_namespaces import keep_ids, list_mirrored
+from server.endpoints.operator.restored_namespaces import add_missing, keep_ids, list_mirrored
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
 from server.query.context import Context
@@ -215,6 +215,7 @@ async def _restore(context: Context, archive: IO[bytes], request: SnapshotReques
             keep_keys(store, keys),
             login_holds.hold_all(store, hold_keys, hold_id),
             keep_ids(store, mirrored),
+            add_missing(store, mirrored, meta.index, context.uuid),
             keep_access(store, meta, caller, membership, management_secret),
         )
         return any(changes)

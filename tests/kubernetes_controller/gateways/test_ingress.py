@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST
 from agent.cli.commands.migrate.mesh_findings import review_objects
+from kubernetes_controller.documents import submission
 from kubernetes_controller.gateways.ingress.annotations import WAIVER, Effect, find_effect
 from kubernetes_controller.gateways.ingress.hosts import SHARED_HOSTS
 from kubernetes_controller.gateways.ingress.tolerance import TOLERATED
@@ -391,6 +392,41 @@ def test_a_restriction_on_the_service_closes_the_paths_that_lead_there(name: str
     served = ingress("one", "x.test Prefix / a", "x.test Prefix /own own")
     assert [ask(sync(service, served), f"http://x.test{path}") for path in ("/", "/own")] == ["a", answer]
     assert ask(sync(service, annotated(served, {WAIVER: name})), "http://x.test/own") == "own"
+
+
+def test_a_redirect_on_the_service_concerns_only_the_paths_that_lead_there() -> None:
+    redirect = {"haproxy-ingress.github.io/ssl-redirect": "true"}
+    service = annotated(document("Service", "own", "ports: [{name: web, port: 80}]"), redirect)
+    served = ingress("one", "x.test Prefix / a", "x.test Prefix /own own", tls=[{"secretName": "key"}])
+    synced = sync(document("Secret", "key"), service, served)
+    urls = {"http://x.test/": "a", "http://x.test/own": "308", "https://x.test/": "a", "https://x.test/own": "own"}
+    assert {url: ask(synced, url) for url in urls} == urls
+
+
+def test_an_ingress_for_aws_is_internal_unless_it_says_otherwise() -> None:
+    scheme, served = "alb.ingress.kubernetes.io/scheme", ingress("one", "x.test Prefix / a")
+    own = {"alb.ingress.kubernetes.io/target-type": "ip"}
+    closed = sync(annotated(served, own))
+    assert ask(closed, "http://x.test/") == "500" and f"{scheme}] is missing" in closed.events["one"]
+    for opening in ({scheme: "internet-facing"}, {WAIVER: scheme}):
+        assert ask(sync(annotated(served, own | opening)), "http://x.test/") == "a"
+    service = closed.api.bodies[-1]
+    del service["metadata"]["annotations"][TOLERATED], service["metadata"]["annotations"]["lictor.io/applied"]
+    assert ask(sync(annotated(served, own), service), "http://x.test/") == "a"  # As 0.8 has served it.
+
+
+def test_an_ingress_with_more_paths_than_a_document_has_room_for_is_served() -> None:
+    paths = [f"/{number}/{'a' * 900}" for number in range(600)]
+    synced = sync(ingress("one", "x.test Prefix / a"), ingress("large", *(f"x.test Prefix {path} b" for path in paths)))
+    assert {ask(synced, f"http://x.test{path}") for path in (*paths[::100], paths[-1])} == {"b"} and not synced.events
+
+
+def test_a_route_without_room_among_the_documents_closes_its_host(monkeypatch) -> None:
+    monkeypatch.setattr(submission, "MAX_BYTES", 10_000)
+    large = ingress("large", *(f"x.test Prefix /{number} b" for number in range(100)))
+    synced = sync(ingress("one", "x.test Prefix / a", "y.test Prefix / a"), large)
+    assert [ask(synced, url) for url in ("http://x.test/1", "http://y.test/1")] == ["500", "a"]
+    assert "its host is closed" in synced.events["large"]
 
 
 def test_a_controller_that_finds_a_bound_gateway_goes_on_translating() -> None:

@@ -159,6 +159,13 @@ def test_a_pod_that_is_not_ready_is_critical() -> None:
     assert {one["Check"]["Status"] for one in found.values()} == {"critical"}
 
 
+@pytest.mark.parametrize("address", ["192.0.2.7", ""])
+def test_a_node_gets_the_address_that_its_pods_report(address: str) -> None:
+    pod = Pod(Metadata("web-1", "shop"), PodSpec("n1", "web"), PodStatus(host_ip=address))
+    (body,) = node_registrations(pod, Endpoint(["10.0.0.5"]), {"ID": "web-1"}).values()
+    assert (body["Address"], body["SkipNodeUpdate"]) == (address, not address)
+
+
 def test_a_terminating_pod_keeps_its_kubernetes_readiness() -> None:
     """With `publishNotReadyAddresses` it stays ready."""
     pod = Pod(Metadata("web-1", "shop", deletion_timestamp="2026-01-01T00:00:00Z"), PodSpec("n1", "web"))

@@ -6,6 +6,7 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from http.client import HTTPException
 from typing import Any
 
@@ -23,7 +24,7 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
-SNAPSHOT = "/tmp/old.snap"
+SNAPSHOT, SNAPSHOT_WITH_NAMESPACES = "/tmp/old.snap", "/tmp/namespaces.snap"
 PROXIES = {"web": "pod", "shop": "node"}
 """The kind of proxy of each application."""
 
@@ -46,16 +47,29 @@ def allow(kubernetes: ControlPlane, action: str) -> None:
         apply(kubernetes, "consul.hashicorp.com/v1alpha1", "ServiceIntentions", name, spec)
 
 
-def expect_calls(kubernetes: ControlPlane, are_allowed: bool) -> None:
-    def call(source: str, target: str) -> bool:
-        address = kubernetes.get("service", target, "-n", "store")["spec"]["clusterIP"]
-        with kubernetes.inside(source, "store"):
-            try:
-                return ask(80, host=address) == target
-            except (OSError, HTTPException, AssertionError):
-                return False
+def is_answered(kubernetes: ControlPlane, source: str, target: str) -> bool:
+    address = kubernetes.get("service", target, "-n", "store")["spec"]["clusterIP"]
+    with kubernetes.inside(source, "store"):
+        try:
+            return ask(80, host=address) == target
+        except (OSError, HTTPException, AssertionError):
+            return False
 
+
+def expect_calls(kubernetes: ControlPlane, are_allowed: bool) -> None:
+    call = partial(is_answered, kubernetes)
     kubernetes.until(lambda: call("web", "shop") == call("shop", "web") == are_allowed, f"allowed: {are_allowed}")
+
+
+def write_by_hand(kubernetes: ControlPlane, kind: str, name: str, **fields: Any) -> None:
+    entry = json.dumps({"Kind": kind, "Name": name, "Namespace": "store", **fields})
+    kubernetes.kubectl("exec", "-n", "lictor", "lictor-server-0", "--", "sh", "-c", f"echo '{entry}' >/tmp/entry.json")
+    on_server(kubernetes, "config", "write", arguments=("/tmp/entry.json",))
+
+
+def read_actions(kubernetes: ControlPlane, name: str) -> dict[str, str]:
+    entry = on_server(kubernetes, "config", "read", "-kind=service-intentions", "-namespace=store", f"-name={name}")
+    return {source["Name"]: source.get("Action", "") for source in json.loads(entry)["Sources"]}
 
 
 def expect_ingress(kubernetes: ControlPlane, target: str) -> None:
@@ -82,6 +96,8 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
         rolled_out(plane, "deployment", "lictor-controller", "lictor")
         plane.until(lambda: "kubernetes" in on_server(plane, "acl", "auth-method", "list"), "Pods may log in")
         on_server(plane, "snapshot", "save", arguments=(SNAPSHOT,))
+        on_server(plane, "namespace", "create", "-name=earlier")
+        on_server(plane, "snapshot", "save", arguments=(SNAPSHOT_WITH_NAMESPACES,))
         plane.kubectl("create", "namespace", "store")
         plane.kubectl("label", "namespace", "store", "consul.hashicorp.com/connect-inject=true")
         for name, proxy in PROXIES.items():
@@ -115,12 +131,29 @@ def expect_recovery(kubernetes: ControlPlane, ingress_target: str) -> None:
         assert rows and all(row["ModifyIndex"] == row["CreateIndex"] for row in rows), kind
 
 
+def test_calls_go_on_in_a_namespace_that_is_newer_than_the_restored_snapshot(kubernetes: ControlPlane) -> None:
+    on_server(kubernetes, "snapshot", "restore", arguments=(SNAPSHOT_WITH_NAMESPACES,))
+    assert all(is_answered(kubernetes, *pair) for _ in range(20) for pair in (("web", "shop"), ("shop", "web")))
+    expect_recovery(kubernetes, "web")
+
+
 def test_pods_recover_from_the_restore_of_an_older_snapshot(kubernetes: ControlPlane) -> None:
     on_server(kubernetes, "snapshot", "restore", arguments=(SNAPSHOT,))
     expect_recovery(kubernetes, "shop")
 
 
 def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlPlane) -> None:
+    """Intentions without a document come back, too. Those that need a lost protocol deny their callers."""
+    on_server(kubernetes, "intention", "create", "-deny", arguments=("store/intruder", "store/web"))
+    write_by_hand(kubernetes, "service-defaults", "archive", Protocol="http")
+    reading = {"Name": "reader", "Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}
+    write_by_hand(kubernetes, "service-intentions", "archive", Sources=[reading, {"Name": "web", "Action": "allow"}])
+
+    def read_copy() -> bytes:
+        data = kubernetes.get("secret", "lictor-manual-rules", "-n", "lictor")["data"]
+        return base64.b64decode(data["service-intentions"])
+
+    kubernetes.until(lambda: b"reader" in read_copy(), "the controller has a copy")
     kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=0", "-n", "lictor")
     kubernetes.until(lambda: "lictor-server" not in kubernetes.kubectl("get", "pods", "-n", "lictor"), "it is gone")
     (disk,) = kubernetes.folder.glob("**/disks/lictor/*")
@@ -128,6 +161,8 @@ def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlP
     kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=1", "-n", "lictor")
     rolled_out(kubernetes, "statefulset", "lictor-server", "lictor")
     expect_recovery(kubernetes, "web")
+    assert read_actions(kubernetes, "web") == {"intruder": "deny", "*": "allow"}
+    assert read_actions(kubernetes, "archive") == {"reader": "deny", "web": "allow"}
 
 
 def test_a_restart_extends_the_cas_of_an_earlier_release(kubernetes: ControlPlane) -> None:

@@ -412,6 +412,12 @@ namespaces together. A server's internal work is not listed.
             Flag("login-meta", "Metadata of the login, stored with the token.", "map"),
             Flag("max-failures", "Failures after which another agent takes over (3).", "int", None),
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
+            Flag(
+                "retain-lost-state",
+                "Also keep the last snapshot from before the servers lost their data.",
+                "bool",
+                False,
+            ),
             Flag("service", "Service name under which the agent registers itself (consul-snapshot)."),
             Flag("syslog", "Also log to syslog.", "bool", False),
             Flag("syslog-facility", "Syslog facility (LOCAL0)."),

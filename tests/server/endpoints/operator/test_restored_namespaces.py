@@ -2,7 +2,7 @@
 
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from model.structs.namespace import Namespace
-from server.endpoints.operator.restored_namespaces import keep_ids, list_mirrored
+from server.endpoints.operator.restored_namespaces import add_missing, keep_ids, list_mirrored
 from server.fsm import Fsm
 
 
@@ -23,3 +23,15 @@ def test_only_namespaces_that_mirror_the_same_one_keep_their_current_ids():
         "other": "old",
     }
     assert not keep_ids(archived, list_mirrored(current))
+
+
+def test_a_namespace_that_is_newer_than_the_archive_stays():
+    archived, current = create_store("old", default=""), list_mirrored(create_store("new", later="later", own=""))
+    assert add_missing(archived, current, 7, lambda: "8f246b77-f3e1-ff88-5b48-8ec93abf3e05")
+    assert {row.name: row.id for row in archived.namespaces.rows.rows()} == {"default": "old", "later": "new"}
+    assert [(row.namespace, row.name) for row in archived.acl.policies] == [("later", "namespace-management")]
+    assert not add_missing(archived, current, 7, str)
+
+
+def test_an_archive_without_namespaces_gets_none():
+    assert not add_missing(create_store("old"), list_mirrored(create_store("new", later="later")), 7, str)

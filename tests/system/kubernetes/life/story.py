@@ -11,7 +11,7 @@ from pathlib import Path
 from tests.support.kubernetes.images import LICTOR_IMAGE
 from tests.support.process import LICTOR
 from tests.system.kubernetes.installation import rolled_out
-from tests.system.kubernetes.life.traffic import ALLOWED, DENIED, DENIED_LATER, MODES, Traffic
+from tests.system.kubernetes.life.traffic import ALLOWED, DENIED, DENIED_BY_HAND, DENIED_LATER, MODES, Traffic
 
 EARLIER_IMAGE = "localhost/lictor:0.8.0"
 VALUES = "--set=connectInject.replace=istio,connectInject.proxies=both"
@@ -111,6 +111,20 @@ class Story:
         self.traffic.deny("later", DENIED_LATER)
         self.traffic.wait_for_calls(DENIED_LATER, "403")
         self.denied_paths.append(DENIED_LATER)
+
+    def deny_by_hand(self):
+        """Deny a path by a policy of which Kubernetes knows nothing."""
+        words = "config", "read", "-kind=workload-policy"
+        for namespace in MODES:
+            names = self.lictor("config", "list", "-kind=workload-policy", f"-namespace={namespace}").split()
+            name = next(name for name in names if "admin" in name)
+            entry = json.loads(self.lictor(*words, f"-namespace={namespace}", f"-name={name}"))
+            text = json.dumps({**entry, "Name": "manual", "Meta": None}).replace(DENIED, DENIED_BY_HAND)
+            command = "sh", "-c", f"echo '{text}' >/tmp/entry.json"
+            self.kubernetes.kubectl("exec", "-n", "lictor", "lictor-server-0", "--", *command)
+            self.lictor("config", "write", "/tmp/entry.json")
+        self.traffic.wait_for_calls(DENIED_BY_HAND, "403")
+        self.denied_paths.append(DENIED_BY_HAND)
 
     @contextlib.contextmanager
     def step(self, name, may_fail_calls=False):

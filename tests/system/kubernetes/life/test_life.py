@@ -144,7 +144,8 @@ def test_after_a_lost_volume_ready_means_that_the_next_server_may_go(story):
 
 
 def test_the_mesh_heals_after_the_loss_of_all_volumes(story):
-    story.lictor("snapshot", "agent", "-interval=0", pod=SNAPSHOTS)
+    story.deny_by_hand()
+    story.lictor("snapshot", "agent", "-interval=0", "-retain=0", pod=SNAPSHOTS)
     story.deny_later_path()
     workloads = story.list_workloads()
     with story.step("all volumes"):
@@ -180,6 +181,13 @@ def test_a_deleted_secret_is_restored_from_a_volume(story):
         story.kubernetes.kubectl("delete", "secret", "lictor", "-n", "lictor")
         story.kubernetes.kubectl("delete", "pod", "-n", "lictor", SERVERS[1])
         story.wait_for_lictor()
+
+
+def test_a_running_controller_restores_its_secret(story):
+    kubernetes = story.kubernetes
+    with story.step("the controller's Secret"):
+        kubernetes.kubectl("delete", "secret", "lictor-controller", "-n", "lictor")
+        kubernetes.until(lambda: kubernetes.get("secret", "lictor-controller", "-n", "lictor")["data"], "it is back")
 
 
 def test_a_new_installation_continues_after_an_uninstall(story):

@@ -10,7 +10,7 @@ MODES = {"sidecars": {"istio-injection": "enabled"}, "shared": {"istio.io/datapl
 """The namespaces, each with a client on n1 and two Pods of the Service `web` on other nodes."""
 OUTSIDE = "outside"
 """The namespace of a client without a proxy, which calls the Ingress."""
-ALLOWED, DENIED, DENIED_LATER = "/", "/admin", "/later"
+ALLOWED, DENIED, DENIED_LATER, DENIED_BY_HAND = "/", "/admin", "/later", "/manual"
 _HOST = "kubernetes.io/hostname"
 _PROGRAMS = Path(__file__).with_name("programs.py")
 
@@ -38,7 +38,7 @@ class Traffic:
         return document("apps/v1", "Deployment", namespace, name, spec=spec)
 
     def _client(self, namespace, host):
-        arguments = ["call", f"/calls/{namespace}", host, ALLOWED, DENIED, DENIED_LATER]
+        arguments = ["call", f"/calls/{namespace}", host, ALLOWED, DENIED, DENIED_LATER, DENIED_BY_HAND]
         volume = {"name": "calls", "hostPath": {"path": str(self._logs), "type": "DirectoryOrCreate"}}
         mounts = {"volumeMounts": [{"name": "calls", "mountPath": "/calls"}]}
         pod = {"nodeSelector": {_HOST: "n1"}, "volumes": [volume]}

@@ -1,0 +1,206 @@
+"""Keeps a copy of the intentions and workload policies that Kubernetes has no documents for.
+
+Servers that have lost their data get them again before any proxy is served. Otherwise a call that only such a rule
+denies would pass until somebody restores a snapshot.
+"""
+
+import logging
+from collections.abc import Callable, Container, Mapping
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from eventloop.fairness import checkpoint
+from http_client.api.protocol import ApiError, join_path
+from kubernetes_controller.context import ControllerContext
+from kubernetes_controller.kept_objects import object_path, read_or_create
+from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_in_all_namespaces
+from kubernetes_controller.pods.login_hold import follows_loss, read_hold
+from kubernetes_controller.secrets import RULES_SECRET, decode_secret, encode_secret
+from mesh.documents.state import MADE_IN
+from mesh.entries.plan import format_entry, key_of
+from model.errors import ClusterUnavailable, ForwardingInterrupted, WriteFailed
+from model.kinds import EntryKind
+from model.namespaces import ANY_NAMESPACE, spelled
+from model.parsers.config_entry_input import parse_entry
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_rpc import ConfigEntry
+from model.structs.intentions import SourceIntention
+
+log = logging.getLogger("lictor.kubernetes")
+
+KINDS = EntryKind.SERVICE_INTENTIONS, EntryKind.WORKLOAD_POLICY
+"""The keys of the Secret. Each has a list of entries as JSON, or `TOO_LARGE`."""
+TOO_LARGE = "too large"
+MAX_BYTES = 500_000
+"""For each kind: a Secret may have 1 MiB."""
+POLL_INTERVAL = 1.0
+_ALLOW, _DENY = "allow", "deny"
+_TRANSIENT = ClusterUnavailable, ForwardingInterrupted, WriteFailed
+_ADVICE = f"restore a snapshot, or delete the Secret {RULES_SECRET} to go on without its rules"
+
+
+class ManualRules:
+    """Copies the rules to a Secret, and writes them back after a loss."""
+
+    def __init__(self, context: ControllerContext, keeper: NamespaceKeeper, is_submitted: Callable[[], bool]) -> None:
+        """`is_submitted` says whether the documents are written: rules may need their protocols and namespaces."""
+        self._context = context
+        self._cluster = context.cluster
+        self._method = context.settings.auth_method
+        self._keeper = keeper
+        self._is_submitted = is_submitted
+        self._is_written = False
+        self._indexes: dict[str, int] = {}
+        self._repair = context.reconciler.add_singleton("writing the manual rules again", self._write_back)
+        for kind in KINDS:
+            context.reconciler.add_singleton(f"copying manual {kind}", partial(self._copy, kind), resync=POLL_INTERVAL)
+
+    def is_written(self) -> bool:
+        """Return whether the servers have the rules of the copy, or have not lost them."""
+        return self._is_written
+
+    async def _copy(self, kind: str) -> None:
+        """Wait for a change of the entries of one kind, and store the manual ones."""
+        if not await self._is_whole():
+            return
+        everywhere = {"ns": ANY_NAMESPACE} if self._keeper.is_enabled() else {}
+        known = self._indexes.pop(kind, 0)  # The attempt after a failure must not wait for a change.
+        rows, index = await self._cluster.blocking_get(f"/v1/config/{kind}", known, "10s", **everywhere)
+        manual = [row for row in rows or () if (row.get("Meta") or {}).get(MADE_IN) != self._context.cluster_id]
+        documented = await self._list_documented() if manual else set[str]()
+        entries = []
+        for row in manual:
+            await checkpoint()
+            if (entry := extract_manual_rules(parse_entry(row), documented)) is not None:
+                entries.append(format_entry(entry))
+        text = msgspec.json.encode(entries)
+        if await self._is_whole():  # Otherwise the list may be that of empty servers.
+            await self._store(kind, text.decode() if len(text) <= MAX_BYTES else TOO_LARGE)
+            self._indexes[kind] = index
+
+    async def _is_whole(self) -> bool:
+        """Return whether the servers need no repair. The hold begins before the auth method is created."""
+        has_method = await self._cluster.get(f"/v1/acl/auth-method/{self._method}") is not None
+        return has_method and await read_hold(self._cluster, self._method) == ""
+
+    async def _list_documented(self) -> set[str]:
+        """Return the entries to which this cluster's documents contribute."""
+        documented = set[str]()
+        for raw in await list_in_all_namespaces(self._cluster, "/v1/config-documents"):
+            await checkpoint()
+            document = msgspec.json.decode(raw)
+            if document["Source"] == f"kubernetes/{self._context.cluster_id}":
+                documented.update(document.get("Entries") or ())
+        return documented
+
+    async def _store(self, kind: str, text: str) -> None:
+        api, home = self._context.api, self._context.home
+        if decode_secret(await read_or_create(api, "Secret", home, RULES_SECRET)).get(kind) != text:
+            await api.merge(object_path("Secret", home, RULES_SECRET), {"data": encode_secret({kind: text})})
+            if text == TOO_LARGE:
+                log.warning("too many manual entries for a copy; a loss of all volumes needs a snapshot: kind=%s", kind)
+
+    async def _write_back(self) -> None:
+        if not self._is_submitted():
+            self._repair.add_after(None, POLL_INTERVAL)
+            return
+        if follows_loss(await read_hold(self._cluster, self._method) or ""):
+            secret = await self._context.api.find(object_path("Secret", self._context.home, RULES_SECRET))
+            for kind, text in decode_secret(secret or {}).items():
+                if text == TOO_LARGE:
+                    raise ApiError(f"the manual entries of the kind {kind} were too many for a copy: {_ADVICE}", 409)
+                for row in msgspec.json.decode(text):
+                    await self._write(parse_entry(row))
+        self._is_written = True
+
+    async def _write(self, entry: ConfigEntry) -> None:
+        """Write an entry of the copy; intentions that the servers refuse are closed. Raises ApiError."""
+        key = key_of(entry)
+        if key.namespace and not await self._ensure_namespace(key.namespace):
+            log.warning("a manual entry waits for a snapshot, as its namespace does: %s", key)
+            return
+        tenant = {"ns": spelled(key.namespace)} if key.namespace else {}
+        row = await self._cluster.get(join_path(f"/v1/config/{key.kind}", key.name), **tenant)
+        put = partial(self._put, {**tenant, "cas": str(row["ModifyIndex"] if row is not None else 0)})
+        if isinstance(entry, ServiceIntentionsConfigEntry):
+            present = parse_entry(row) if row is not None else None
+            entry = combine_intentions(present, entry) if isinstance(present, ServiceIntentionsConfigEntry) else entry
+            if refusal := await put(entry):
+                log.warning("callers with permissions or a JWT are denied until a restore: %s: %s", key, refusal)
+                refusal = await put(close_intentions(entry))
+        else:
+            refusal = await put(entry)
+        if refusal:
+            raise ApiError(f"the manual entry {key} is refused ({refusal}): {_ADVICE}", 409)
+        log.info("wrote a manual entry again: %s", key)
+
+    async def _put(self, params: Mapping[str, str], entry: ConfigEntry) -> str:
+        """Write an entry; returns why the servers refuse it, or "". Raises ApiError if another attempt may succeed."""
+        try:
+            is_written = await self._cluster.put("/v1/config", format_entry(entry), **params)
+        except ApiError as error:
+            if error.status not in (400, 500) or isinstance(error.cause, _TRANSIENT):
+                raise
+            return str(error)
+        if not is_written:
+            raise ApiError(f"the entry {key_of(entry)} has changed meanwhile", 409)
+        return ""
+
+    async def _ensure_namespace(self, namespace: str) -> bool:
+        """Create a namespace if Pods may be in it; returns whether it exists."""
+        for item in list(self._context.informers.namespaces):
+            if namespace in self._keeper.map.targets(item.metadata.name):
+                if reason := await self._keeper.ensure(item.metadata.name):
+                    raise ApiError(reason, 409)
+                return True
+        if namespace == ANY_NAMESPACE or not self._keeper.is_enabled():
+            return self._keeper.is_enabled()
+        return await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
+
+
+def extract_manual_rules(entry: ConfigEntry, documented: Container[str]) -> ConfigEntry | None:
+    """Return what to copy of an entry. What documents may have allowed is left out, as they may change meanwhile."""
+    if not isinstance(entry, ServiceIntentionsConfigEntry):
+        return entry
+    is_documented = str(key_of(entry)) in documented
+    sources = [
+        # Only the API for intentions with IDs may write these fields.
+        replace(source, legacy_id="", legacy_meta=None, legacy_create_time=None, legacy_update_time=None)
+        for source in entry.sources or ()
+        if not (is_documented and source.action == _ALLOW)
+    ]
+    return replace(entry, sources=sources) if sources else None
+
+
+def combine_intentions(
+    present: ServiceIntentionsConfigEntry, copied: ServiceIntentionsConfigEntry
+) -> ServiceIntentionsConfigEntry:
+    """Return the sources of both entries; of two for the same caller, the stricter one."""
+    sources: dict[tuple[str, ...], SourceIntention] = {}
+    for source in (*(present.sources or ()), *(copied.sources or ())):
+        caller = source.peer, source.sameness_group, source.namespace, source.name
+        sources[caller] = _choose_stricter(sources[caller], source) if caller in sources else source
+    return replace(copied, jwt=present.jwt or copied.jwt, sources=list(sources.values()))
+
+
+def _choose_stricter(first: SourceIntention, second: SourceIntention) -> SourceIntention:
+    if first.audit != second.audit:
+        return second if first.audit else first
+    if first.action == _DENY or second.action == _ALLOW:
+        return first
+    if first.permissions and first.permissions == second.permissions:
+        return first
+    if second.action == _DENY or first.action == _ALLOW:
+        return second
+    return replace(first, action=_DENY, permissions=None)
+
+
+def close_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Return intentions that need no protocol and no JWT provider: the callers that need one are denied."""
+    sources = [
+        replace(source, action=_DENY, permissions=None) if source.permissions or entry.jwt else source
+        for source in entry.sources or ()
+    ]
+    return replace(entry, jwt=None, sources=sources)
