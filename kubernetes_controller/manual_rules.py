@@ -5,24 +5,23 @@ denies would pass until somebody restores a snapshot.
 """
 
 import logging
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from eventloop.fairness import checkpoint
 from http_client.api.protocol import ApiError, join_path
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.kept_objects import object_path, read_or_create
-from kubernetes_controller.namespace_keeper import NamespaceKeeper, list_in_all_namespaces
+from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods.login_hold import follows_loss, read_hold
 from kubernetes_controller.secrets import RULES_SECRET, decode_secret, encode_secret
-from mesh.documents.state import MADE_IN
 from mesh.entries.plan import format_entry, key_of
 from model.errors import ClusterUnavailable, ForwardingInterrupted, WriteFailed
 from model.kinds import EntryKind
-from model.namespaces import ANY_NAMESPACE, spelled
+from model.namespaces import ANY_NAMESPACE, resolve, spelled
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry
@@ -53,6 +52,8 @@ class ManualRules:
         self._is_submitted = is_submitted
         self._is_written = False
         self._indexes: dict[str, int] = {}
+        self._parts: dict[str, dict[tuple[str, str, int], dict[str, Any] | None]] = {kind: {} for kind in KINDS}
+        """The manual part of each entry, by its kind, and by its namespace, name and index."""
         self._repair = context.reconciler.add_singleton("writing the manual rules again", self._write_back)
         for kind in KINDS:
             context.reconciler.add_singleton(f"copying manual {kind}", partial(self._copy, kind), resync=POLL_INTERVAL)
@@ -68,14 +69,12 @@ class ManualRules:
         everywhere = {"ns": ANY_NAMESPACE} if self._keeper.is_enabled() else {}
         known = self._indexes.pop(kind, 0)  # The attempt after a failure must not wait for a change.
         rows, index = await self._cluster.blocking_get(f"/v1/config/{kind}", known, "10s", **everywhere)
-        manual = [row for row in rows or () if (row.get("Meta") or {}).get(MADE_IN) != self._context.cluster_id]
-        documented = await self._list_documented() if manual else set[str]()
-        entries = []
-        for row in manual:
-            await checkpoint()
-            if (entry := extract_manual_rules(parse_entry(row), documented)) is not None:
-                entries.append(format_entry(entry))
-        text = msgspec.json.encode(entries)
+        earlier, parts = self._parts[kind], {}
+        for row in rows or ():
+            version = namespace, name, _ = row.get("Namespace", ""), row["Name"], row["ModifyIndex"]
+            parts[version] = earlier[version] if version in earlier else await self._read_part(kind, name, namespace)
+        self._parts[kind] = parts
+        text = msgspec.json.encode([part for part in parts.values() if part is not None])
         if await self._is_whole():  # Otherwise the list may be that of empty servers.
             await self._store(kind, text.decode() if len(text) <= MAX_BYTES else TOO_LARGE)
             self._indexes[kind] = index
@@ -85,15 +84,20 @@ class ManualRules:
         has_method = await self._cluster.get(f"/v1/acl/auth-method/{self._method}") is not None
         return has_method and await read_hold(self._cluster, self._method) == ""
 
-    async def _list_documented(self) -> set[str]:
-        """Return the entries to which this cluster's documents contribute."""
-        documented = set[str]()
-        for raw in await list_in_all_namespaces(self._cluster, "/v1/config-documents"):
-            await checkpoint()
-            document = msgspec.json.decode(raw)
-            if document["Source"] == f"kubernetes/{self._context.cluster_id}":
-                documented.update(document.get("Entries") or ())
-        return documented
+    async def _read_part(self, kind: str, name: str, namespace: str) -> dict[str, Any] | None:
+        """Return the manual part of an entry as it can be written again; None if it has no rule."""
+        tenant = {"ns": namespace} if namespace else {}
+        found = await self._cluster.get(join_path(f"/v1/internal/manual-entry/{kind}", name), **tenant)
+        if found is None:
+            raise ApiError("the server is older than 0.9", 404)
+        if not found:
+            return None
+        entry = parse_entry(found[0])
+        if isinstance(entry, ServiceIntentionsConfigEntry):
+            if not (entry.sources or entry.jwt):
+                return None
+            entry = replace(entry, sources=list(map(_drop_legacy_fields, entry.sources or ())))
+        return format_entry(entry)
 
     async def _store(self, kind: str, text: str) -> None:
         api, home = self._context.api, self._context.home
@@ -160,18 +164,9 @@ class ManualRules:
         return await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
 
 
-def extract_manual_rules(entry: ConfigEntry, documented: Container[str]) -> ConfigEntry | None:
-    """Return what to copy of an entry. What documents may have allowed is left out, as they may change meanwhile."""
-    if not isinstance(entry, ServiceIntentionsConfigEntry):
-        return entry
-    is_documented = str(key_of(entry)) in documented
-    sources = [
-        # Only the API for intentions with IDs may write these fields.
-        replace(source, legacy_id="", legacy_meta=None, legacy_create_time=None, legacy_update_time=None)
-        for source in entry.sources or ()
-        if not (is_documented and source.action == _ALLOW)
-    ]
-    return replace(entry, sources=sources) if sources else None
+def _drop_legacy_fields(source: SourceIntention) -> SourceIntention:
+    """Only the API for intentions with IDs may write these fields."""
+    return replace(source, legacy_id="", legacy_meta=None, legacy_create_time=None, legacy_update_time=None)
 
 
 def combine_intentions(
@@ -180,9 +175,10 @@ def combine_intentions(
     """Return the sources of both entries; of two for the same caller, the stricter one."""
     sources: dict[tuple[str, ...], SourceIntention] = {}
     for source in (*(present.sources or ()), *(copied.sources or ())):
-        caller = source.peer, source.sameness_group, source.namespace, source.name
+        caller = source.peer, source.sameness_group, resolve(source.namespace, present.namespace), source.name
         sources[caller] = _choose_stricter(sources[caller], source) if caller in sources else source
-    return replace(copied, jwt=present.jwt or copied.jwt, sources=list(sources.values()))
+    meta = {**(present.meta or {}), **(copied.meta or {})} or None
+    return replace(present, jwt=copied.jwt or present.jwt, meta=meta, sources=list(sources.values()))
 
 
 def _choose_stricter(first: SourceIntention, second: SourceIntention) -> SourceIntention:

@@ -385,6 +385,7 @@ METHODS: dict[str, Method] = {
         Method("ConfigEntry.ApplyDocuments", ConfigDocumentsRequest, ConfigDocumentsResponse, _PRIMARY),
         Method("ConfigEntry.Delete", ConfigEntryRequest, ConfigEntryDeleteResponse, _PRIMARY),
         Method("ConfigEntry.Get", ConfigEntryQuery, ConfigEntryResponse),
+        Method("ConfigEntry.GetManual", ConfigEntryQuery, ConfigEntryResponse),
         Method("ConfigEntry.List", ConfigEntryQuery, IndexedConfigEntries),
         Method("ConfigEntry.ListAll", ConfigEntryListAllRequest, IndexedGenericConfigEntries),
         Method("ConfigEntry.ListDocuments", ConfigEntryListAllRequest, IndexedConfigDocuments, _PRIMARY),

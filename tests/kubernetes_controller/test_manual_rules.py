@@ -28,9 +28,9 @@ def intentions(name, **sources):
 class Servers:
     """They refuse the entries in which `refused` occurs."""
 
-    def __init__(self, *entries, documented=()):
+    def __init__(self, *entries):
         self.entries = {f"/v1/config/{entry['Kind']}/{entry['Name']}": entry for entry in entries}
-        self.documented, self.hold, self.has_method, self.refused = documented, "", True, "nothing"
+        self.hold, self.has_method, self.refused = "", True, "nothing"
 
     async def lose_data(self):
         self.entries, self.has_method = {}, False
@@ -48,14 +48,14 @@ class Servers:
             return {} if self.has_method else None
         if "login-hold" in path:
             return {"ID": self.hold}
-        return {**self.entries[path], "ModifyIndex": 1} if path in self.entries else None
-
-    async def get_items(self, path, **params):
-        return [json.dumps({"Source": "kubernetes/here", "Entries": self.documented})]
+        entry = self.entries.get(path.replace("internal/manual-entry", "config"))
+        if "manual-entry" in path:
+            return [entry] if entry is not None and entry["Name"] != "generated" else []
+        return entry and {**entry, "ModifyIndex": 1}
 
     async def blocking_get(self, path, index, wait):
         await asyncio.sleep(3)
-        return [entry for key, entry in self.entries.items() if key.startswith(path)], 1
+        return [{**entry, "ModifyIndex": 1} for key, entry in self.entries.items() if key.startswith(path)], 1
 
     async def put(self, path, body, **params):
         if "login-hold" in path:
@@ -90,14 +90,12 @@ def recover(servers, hold=None):
     return run_in_virtual_time(main())
 
 
-def test_only_what_no_document_has_allowed_comes_back():
-    generated = {**intentions("generated", a=DENY), "Meta": {"external-k8s-cluster": "here"}}
-    manual, mixed = (intentions(name, a=ALLOW, b={**DENY, "LegacyID": "1"}, c=READ) for name in ("manual", "mixed"))
-    servers = Servers(generated, manual, mixed, POLICY, documented=["service-intentions/mixed"])
+def test_only_what_no_document_has_comes_back():
+    manual = intentions("manual", a=ALLOW, b={**DENY, "LegacyID": "1"}, c=READ)
+    servers = Servers(intentions("generated", a=DENY), manual, POLICY)
     assert recover(servers)
-    assert [entry["Name"] for entry in servers.entries.values()] == ["manual", "mixed", "strict"]
+    assert [entry["Name"] for entry in servers.entries.values()] == ["manual", "strict"]
     assert servers.read_sources("manual") == {"a": "allow", "b": "deny", "c": "permissions"}
-    assert servers.read_sources("mixed") == {"b": "deny", "c": "permissions"}
     assert "LegacyID" not in json.dumps(servers.entries)
 
 

@@ -17,6 +17,7 @@ import pytest
 
 from agent.snapshot_agent import daemon as snapshot_agent
 from agent.snapshot_agent.schedule import Outcome, Schedule
+from agent.snapshot_agent.settings import SnapshotSettings
 from agent.snapshot_agent.storage import BucketStore, DirectoryStore, SnapshotStore, rotate
 from http_client.clouds.api_requests import ErrorResponse
 
@@ -103,7 +104,7 @@ def make_daemon(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
         file.write(b"snapshot")
 
     def make(*stores: SnapshotStore) -> Any:
-        options = SimpleNamespace(retain=2, max_failures=3, local_scratch_path="", service="snapshots", encrypt_to=[])
+        options = SnapshotSettings(retain=2, service="snapshots")
         settings: Any = SimpleNamespace(interval=HOUR, snapshot=options, deregister_after="")
         daemon = snapshot_agent._SnapshotDaemon(
             settings, Mock(), snapshot_agent.SnapshotSaver(settings, Mock(), list(stores))

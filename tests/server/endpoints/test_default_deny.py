@@ -221,6 +221,7 @@ CASES: dict[str, list[Case]] = {
     "ConfigEntry.ApplyDocuments": [Case(REFUSED, {"body": DOCUMENTS})],
     "ConfigEntry.Delete": [Case(REFUSED, {"entry": ServiceConfigEntry(kind="service-defaults", name="veiled")})],
     "ConfigEntry.Get": [Case(REFUSED, {"kind": "service-defaults", "name": "veiled"})],
+    "ConfigEntry.GetManual": [Case(REFUSED, {"kind": "service-defaults", "name": "veiled"})],
     "ConfigEntry.List": [Case(NOTHING, {"kind": "service-defaults"}), Case(NOTHING, {"kind": "ingress-gateway"})],
     "ConfigEntry.ListAll": [Case(NOTHING), Case(NOTHING, {"kinds": ["service-intentions"]})],
     "ConfigEntry.ListDocuments": [Case(NOTHING)],

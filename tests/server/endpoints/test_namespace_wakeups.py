@@ -92,6 +92,7 @@ SHARED = {
     "for servers and agents, by IDs of any namespace": (
         *("ACL.PolicyBatchRead", "ACL.PolicyResolve", "ACL.RoleBatchRead", "ACL.RoleResolve", "ACL.TokenBatchRead"),
     ),
+    "only for tokens that may read everything": ("ConfigEntry.GetManual",),
     "shared rows, or never blocking": ("ACL.LoginHoldRead", "PreparedQuery.", "Txn.Read"),
 }
 """The beginnings of the reads that are not about one namespace."""

@@ -69,7 +69,7 @@ def write_by_hand(kubernetes: ControlPlane, kind: str, name: str, **fields: Any)
 
 def read_actions(kubernetes: ControlPlane, name: str) -> dict[str, str]:
     entry = on_server(kubernetes, "config", "read", "-kind=service-intentions", "-namespace=store", f"-name={name}")
-    return {source["Name"]: source.get("Action", "") for source in json.loads(entry)["Sources"]}
+    return {"{Namespace}/{Name}".format(**source): source.get("Action", "") for source in json.loads(entry)["Sources"]}
 
 
 def expect_ingress(kubernetes: ControlPlane, target: str) -> None:
@@ -124,8 +124,13 @@ def expect_recovery(kubernetes: ControlPlane, ingress_target: str) -> None:
     for pod in kubernetes.get("pods", "--all-namespaces"):
         statuses = pod["status"]["containerStatuses"] + pod["status"].get("initContainerStatuses", [])
         assert not any(status["restartCount"] for status in statuses), pod["metadata"]["name"]
-    tokens = json.loads(on_server(kubernetes, "acl", "token", "list", "-format=json"))
-    assert sum(bool(token.get("AuthMethod")) for token in tokens) == len(PROXIES) + 1
+
+    def count_logins() -> int:
+        tokens = json.loads(on_server(kubernetes, "acl", "token", "list", "-format=json"))
+        return sum(bool(token.get("AuthMethod")) for token in tokens)
+
+    # A proxy that has not logged in yet follows a denial, too: it closes its port.
+    kubernetes.until(lambda: count_logins() == len(PROXIES) + 1, "each proxy has one token")
     for kind in ("auth-method", "role", "binding-rule"):  # The controller compares them without writing.
         rows = json.loads(on_server(kubernetes, "acl", kind, "list", "-format=json"))
         assert rows and all(row["ModifyIndex"] == row["CreateIndex"] for row in rows), kind
@@ -144,7 +149,7 @@ def test_pods_recover_from_the_restore_of_an_older_snapshot(kubernetes: ControlP
 
 def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlPlane) -> None:
     """Intentions without a document come back, too. Those that need a lost protocol deny their callers."""
-    on_server(kubernetes, "intention", "create", "-deny", arguments=("store/intruder", "store/web"))
+    on_server(kubernetes, "intention", "create", "-deny", arguments=("default/intruder", "store/web"))
     write_by_hand(kubernetes, "service-defaults", "archive", Protocol="http")
     reading = {"Name": "reader", "Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}
     write_by_hand(kubernetes, "service-intentions", "archive", Sources=[reading, {"Name": "web", "Action": "allow"}])
@@ -153,7 +158,7 @@ def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlP
         data = kubernetes.get("secret", "lictor-manual-rules", "-n", "lictor")["data"]
         return base64.b64decode(data["service-intentions"])
 
-    kubernetes.until(lambda: b"reader" in read_copy(), "the controller has a copy")
+    kubernetes.until(lambda: b"reader" in read_copy() and b"intruder" in read_copy(), "the controller has a copy")
     kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=0", "-n", "lictor")
     kubernetes.until(lambda: "lictor-server" not in kubernetes.kubectl("get", "pods", "-n", "lictor"), "it is gone")
     (disk,) = kubernetes.folder.glob("**/disks/lictor/*")
@@ -161,8 +166,8 @@ def test_pods_recover_when_the_servers_have_lost_their_data(kubernetes: ControlP
     kubernetes.kubectl("scale", "statefulset", "lictor-server", "--replicas=1", "-n", "lictor")
     rolled_out(kubernetes, "statefulset", "lictor-server", "lictor")
     expect_recovery(kubernetes, "web")
-    assert read_actions(kubernetes, "web") == {"intruder": "deny", "*": "allow"}
-    assert read_actions(kubernetes, "archive") == {"reader": "deny", "web": "allow"}
+    assert read_actions(kubernetes, "web") == {"default/intruder": "deny", "*/*": "allow"}
+    assert read_actions(kubernetes, "archive") == {"store/reader": "deny", "store/web": "allow"}
 
 
 def test_a_restart_extends_the_cas_of_an_earlier_release(kubernetes: ControlPlane) -> None:

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from agent.http.descriptions import CAS, DC, ROWS, Operation
+from agent.http.descriptions import CAS, DC, READ, ROWS, Operation
 from agent.http.numbers import parse_unsigned
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.budget import charge
@@ -99,6 +99,17 @@ async def read(request: ApiRequest) -> ApiResponse:
 
     query = ConfigEntryQuery(kind=kind, name=name, ignores_case=True, **options)
     return await request.answer("ConfigEntry.Get", query, respond)
+
+
+@route("GET", "/v1/internal/manual-entry/", Operation("{kind}/{name}", READ, answer=list[ConfigEntry]), prefix=True)
+async def read_manual(request: ApiRequest) -> ApiResponse:
+    """The part of an entry that no document in Kubernetes has, or an empty list. It needs `acl:write`."""
+    kind, name = _split_path(request)
+    return await request.answer(
+        "ConfigEntry.GetManual",
+        ConfigEntryQuery(kind=kind, name=name or "", **request.query_options()),
+        lambda reply: request.json(_shown_list([reply.entry] if reply.entry is not None else []), reply),
+    )
 
 
 def _shown_list(entries: list[Any]) -> list[Any]:

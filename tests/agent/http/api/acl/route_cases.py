@@ -245,6 +245,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("GET", "/v1/connect/intentions"): [Case("", NOTHING)],
     ("POST", "/v1/connect/intentions"): [Case("", REFUSED, {**INTENTION, "SourceName": "other"})],
     ("GET", "/v1/connect/intentions/"): [Case("{intention}", REFUSED)],
+    ("GET", "/v1/internal/manual-entry/"): [Case("service-intentions/veiled", REFUSED)],
     ("GET", "/v1/config-documents"): [Case("", NOTHING)],
     ("PUT", "/v1/config-documents"): [
         Case("", REFUSED, {"Documents": [{"Document": VEILED_POLICY}]}),
