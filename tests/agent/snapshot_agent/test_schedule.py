@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any, BinaryIO
 from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 
 from agent.snapshot_agent import daemon as snapshot_agent
@@ -164,7 +165,8 @@ async def test_an_unresponsive_store_is_reported_and_delays_no_other(
     silent.name = "silent"
     getattr(silent, method).side_effect = lambda *_: released.wait(60) and None
     daemon, lock = make_daemon(silent, DirectoryStore(str(tmp_path))), make_lock()
-    daemon._settings.interval, daemon._settings.snapshot.retain = 0.05, 0
+    daemon._settings.interval = 0.05
+    msgspec.structs.force_setattr(daemon._settings.snapshot, "retain", 0)
     leading = asyncio.create_task(daemon._lead(lock))
     async with asyncio.timeout(60):
         while len(os.listdir(tmp_path)) < 5:

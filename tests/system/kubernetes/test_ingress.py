@@ -4,6 +4,7 @@ import http.client
 import json
 import socket
 import ssl
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -50,6 +51,19 @@ server.socket = context.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 """
 """A program with TLS, which responds with the path, and with whether the headers agree on the client's address."""
+GRPC_ECHO = """
+import concurrent.futures, sys, grpc
+
+server = grpc.server(concurrent.futures.ThreadPoolExecutor())
+echo = grpc.unary_unary_rpc_method_handler(lambda request, context: request)
+server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Echo", {"Echo": echo})])
+if sys.argv[1] == "GRPCS":
+    server.add_secure_port("0.0.0.0:9000", grpc.ssl_server_credentials([(sys.argv[2].encode(),) * 2]))
+else:
+    server.add_insecure_port("0.0.0.0:9000")
+server.start()
+server.wait_for_termination()
+"""
 
 
 def item(version: str, kind: str, path: str, annotations: Object | None = None, **fields: Any) -> Object:
@@ -95,6 +109,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
     """Kubernetes with lictor in the place of Istio, and two applications."""
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     images = {"lictor": [LICTOR], "app": [sys.executable, str(APP)], "echo": [sys.executable, "-c", ECHO]}
+    images["grpc"] = [sys.executable, "-c", GRPC_ECHO]
     with ControlPlane(tmp_path_factory.mktemp("ingress"), images) as found:
         apply(found, definition("Gateway"), definition("VirtualService"))
         found.apply(manifests("-servers=1", "-controllers=1", "-replace=istio", "-api-gateway-replicas=1"))
@@ -247,6 +262,34 @@ def test_a_backend_with_tls_gets_the_original_path_and_the_true_address(kubernet
     address = serve(kubernetes, (namespace, f"{namespace}.echo/api/v4", "echo", {f"{NGINX}/backend-protocol": "HTTPS"}))
     paths = "/api/v4/a%2Fb", "//api/v4//a", "/api%2fv4"
     expect(kubernetes, address, {f"http://{namespace}.echo{path}": f"{path} true" for path in paths})
+
+
+@pytest.mark.parametrize("namespace", ["plain", "meshed"])
+@pytest.mark.parametrize("protocol", ["GRPC", "GRPCS"])
+def test_a_backend_with_grpc_is_called(kubernetes: ControlPlane, namespace, protocol) -> None:
+    pytest.importorskip("grpc")
+    name = protocol.lower()
+    _, _, service, pod = application(namespace)
+    for one in (service, pod):
+        one["metadata"] |= {"name": name, "labels": {"app": name}}
+    service["spec"] = {"selector": {"app": name}, "ports": [{"name": "main", "port": 9000}]}
+    container = {"name": "app", "image": "grpc", "args": [protocol, SERVER.certificate + SERVER.key]}
+    pod["spec"] = {"containers": [{**container, "ports": [{"containerPort": 9000}]}], "serviceAccountName": name}
+    apply(kubernetes, item("v1", "ServiceAccount", f"{namespace}/{name}"), service, pod)
+    host = f"{namespace}.{name}"
+    address = serve(kubernetes, (namespace, f"{host}/", name, {f"{NGINX}/backend-protocol": protocol}))
+    program = (
+        f"import grpc; channel = grpc.insecure_channel('{address}:80', [('grpc.default_authority', '{host}')]);"
+        "print(channel.unary_unary('/Echo/Echo')(b'hello', timeout=10).decode())"
+    )
+
+    def call() -> bool:
+        run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+        assert run.stdout == "hello\n", run.stderr[-500:]
+        return True
+
+    with kubernetes.inside():
+        kubernetes.until(call, "the backend responds")
 
 
 def test_no_spelling_reaches_a_path_that_is_kept_away(kubernetes: ControlPlane) -> None:

@@ -69,7 +69,8 @@ def write_by_hand(kubernetes: ControlPlane, kind: str, name: str, **fields: Any)
 
 def read_actions(kubernetes: ControlPlane, name: str) -> dict[str, str]:
     entry = on_server(kubernetes, "config", "read", "-kind=service-intentions", "-namespace=store", f"-name={name}")
-    return {"{Namespace}/{Name}".format(**source): source.get("Action", "") for source in json.loads(entry)["Sources"]}
+    sources = json.loads(entry)["Sources"]
+    return {f"{source.get('Namespace', 'store')}/{source['Name']}": source.get("Action", "") for source in sources}
 
 
 def expect_ingress(kubernetes: ControlPlane, target: str) -> None:
