@@ -153,15 +153,18 @@ class ManualRules:
         return ""
 
     async def _ensure_namespace(self, namespace: str) -> bool:
-        """Create a namespace if Pods may be in it; returns whether it exists."""
+        """Create a namespace if Pods may be in it; returns whether it exists. Raises ApiError."""
         for item in list(self._context.informers.namespaces):
             if namespace in self._keeper.map.targets(item.metadata.name):
                 if reason := await self._keeper.ensure(item.metadata.name):
                     raise ApiError(reason, 409)
                 return True
-        if namespace == ANY_NAMESPACE or not self._keeper.is_enabled():
-            return self._keeper.is_enabled()
-        return await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
+        is_enabled = self._keeper.is_enabled()
+        if namespace != ANY_NAMESPACE:
+            return is_enabled and await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
+        if not is_enabled:
+            raise ApiError(f"the manual intentions to */* need namespaces: create one, or {_ADVICE}", 409)
+        return True
 
 
 def _drop_legacy_fields(source: SourceIntention) -> SourceIntention:

@@ -43,7 +43,7 @@ class Servers:
         sources = self.entries[f"/v1/config/service-intentions/{name}"]["Sources"]
         return {source["Name"]: source.get("Action", "permissions") for source in sources}
 
-    async def get(self, path):
+    async def get(self, path, **params):
         if "auth-method" in path:
             return {} if self.has_method else None
         if "login-hold" in path:
@@ -114,6 +114,10 @@ def test_a_policy_that_the_servers_refuse_keeps_the_hold(caplog):
     servers = Servers(POLICY)
     servers.refused = "strict"
     assert not recover(servers) and "restore a snapshot, or delete the Secret" in caplog.text
+
+
+def test_intentions_to_all_namespaces_keep_the_hold_until_there_are_namespaces(caplog):
+    assert not recover(Servers({**intentions("*", a=DENY), "Namespace": "*"})) and "need namespaces" in caplog.text
 
 
 def test_rules_that_were_too_many_for_a_copy_keep_the_hold(monkeypatch):
