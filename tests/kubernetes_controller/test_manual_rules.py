@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+from urllib.parse import unquote
 
 import pytest
 
@@ -48,7 +49,7 @@ class Servers:
             return {} if self.has_method else None
         if "login-hold" in path:
             return {"ID": self.hold}
-        entry = self.entries.get(path.replace("internal/manual-entry", "config"))
+        entry = self.entries.get(unquote(path).replace("internal/manual-entry", "config"))
         if "manual-entry" in path:
             return [entry] if entry is not None and entry["Name"] != "generated" else []
         return entry and {**entry, "ModifyIndex": 1}
