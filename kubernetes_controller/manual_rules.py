@@ -36,6 +36,7 @@ MAX_BYTES = 500_000
 """For each kind: a Secret may have 1 MiB."""
 POLL_INTERVAL = 1.0
 _ALLOW, _DENY = "allow", "deny"
+_CLOSED = "Stands in for a narrower rule that was lost with the servers' data: restore a snapshot"
 _TRANSIENT = ClusterUnavailable, ForwardingInterrupted, WriteFailed
 _ADVICE = f"restore a snapshot, or delete the Secret {RULES_SECRET} to go on without its rules"
 
@@ -193,13 +194,15 @@ def _choose_stricter(first: SourceIntention, second: SourceIntention) -> SourceI
         return first
     if second.action == _DENY or first.action == _ALLOW:
         return second
-    return replace(first, action=_DENY, permissions=None)
+    return replace(first, action=_DENY, permissions=None, description=_CLOSED)
 
 
 def close_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
     """Return intentions that need no protocol and no JWT provider: the callers that need one are denied."""
     sources = [
-        replace(source, action=_DENY, permissions=None) if source.permissions or entry.jwt else source
+        replace(source, action=_DENY, permissions=None, description=_CLOSED)
+        if source.permissions or entry.jwt
+        else source
         for source in entry.sources or ()
     ]
     return replace(entry, jwt=None, sources=sources)

@@ -29,6 +29,7 @@ from agent.snapshot_agent.storage import (
     ReservingWriter,
     SnapshotStore,
     describe_error,
+    file_name,
     open_store,
     rotate,
     snapshot_ids,
@@ -212,7 +213,7 @@ class SnapshotSaver:
             except (CloudError, OSError) as error:
                 problem = f"{store.name}: {describe_error(error)}"
             else:
-                reason = self._rotate(store, snapshot_id) if self._settings.retain else ""
+                reason = self._rotate(key, snapshot_id) if self._settings.retain else ""
                 if not reason:
                     return Outcome(True)
                 problem = f"{store.name}: cannot delete old snapshots: {reason}"
@@ -224,13 +225,18 @@ class SnapshotSaver:
                 time.sleep(ATTEMPT_PAUSE * attempt)
         return Outcome(is_saved, problem)
 
-    def _rotate(self, store: SnapshotStore, snapshot_id: int) -> str:
+    def _rotate(self, key: str, snapshot_id: int) -> str:
         """Delete old snapshots; returns a problem or ""."""
         try:
             state_created_at = self._read_creation_time() if self._settings.retain_lost_state else 0
         except ApiError as error:
             return "the age of the servers' state is unknown: " + " ".join(str(error).split())
-        return rotate(store, self._settings.retain, snapshot_id, state_created_at)
+        listed = self.list_snapshots(key) if state_created_at else None
+        if earlier := [taken for taken in listed or () if taken < state_created_at]:
+            log.warning(
+                "the servers have lost their data; the last snapshot from before is %s", file_name(max(earlier))
+            )
+        return rotate(self.stores[key], self._settings.retain, snapshot_id, state_created_at)
 
     def _read_creation_time(self) -> int:
         """Return when the servers began their state: the first leader creates the anonymous token. Raises ApiError."""

@@ -55,10 +55,9 @@ def snapshot_ids(names: Iterable[str]) -> list[int]:
 
 
 def find_outdated(names: Iterable[str], retain: int, state_created_at: int = 0) -> list[str]:
-    """Return the names of all snapshots but the last `retain`, and the last one before `state_created_at`. Pure."""
-    ids = sorted(snapshot_ids(names))
-    of_lost_state = max((taken for taken in ids if taken < state_created_at), default=0)
-    return [_file_name(taken) for taken in ids[: max(0, len(ids) - retain)] if taken != of_lost_state]
+    """Return the names of the snapshots since `state_created_at`, except the last `retain`. Pure."""
+    ids = sorted(taken for taken in snapshot_ids(names) if taken >= state_created_at)
+    return [file_name(taken) for taken in ids[: max(0, len(ids) - retain)]]
 
 
 def rotate(store: SnapshotStore, retain: int, snapshot_id: int, state_created_at: int = 0) -> str:
@@ -73,7 +72,7 @@ def rotate(store: SnapshotStore, retain: int, snapshot_id: int, state_created_at
         if problems and time.monotonic() > deadline:
             break
         try:
-            if name != _file_name(snapshot_id):
+            if name != file_name(snapshot_id):
                 store.delete(name)
         except (CloudError, OSError) as error:
             problems.append(describe_error(error))
@@ -85,7 +84,8 @@ def describe_error(error: CloudError | OSError) -> str:
     return go_text(error) if isinstance(error, OSError) else str(error)
 
 
-def _file_name(snapshot_id: int) -> str:
+def file_name(snapshot_id: int) -> str:
+    """Return the name of a snapshot's file."""
     return f"consul-{snapshot_id}.snap"
 
 
@@ -121,7 +121,7 @@ class DirectoryStore:
             if _NAME.fullmatch(leftover.name.removesuffix(_PARTIAL)):
                 with contextlib.suppress(OSError):  # A failed deletion must not prevent new snapshots.
                     leftover.unlink()
-        file = self._directory / _file_name(snapshot_id)
+        file = self._directory / file_name(snapshot_id)
         partial = file.with_name(file.name + _PARTIAL)
         source.seek(0)
         try:
@@ -159,7 +159,7 @@ class BucketStore:
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Upload a snapshot."""
-        self._bucket.put(self._static_key or self._directory + _file_name(snapshot_id), source)
+        self._bucket.put(self._static_key or self._directory + file_name(snapshot_id), source)
 
     def list_names(self) -> list[str] | None:
         """Return the names of the objects. Other directories are skipped: they may belong to another cluster."""

@@ -96,7 +96,9 @@ class IngressHosts:
             self.note(key, "", "is not served, as it is a canary: divide requests with an HTTPRoute")
             return
         if effects.names[Effect.NEEDS_HTTPS] and not spec.tls:
-            self.note(key, "spec.tls", "is missing, but an annotation redirects its requests to HTTPS", DENIES_MORE)
+            asking = _name_annotations(effects.names[Effect.NEEDS_HTTPS])
+            reason = f"is missing, but {asking} redirects requests to HTTPS: name a Secret with a certificate there"
+            self.note(key, "spec.tls", f"{reason}. {_ADVICE}", DENIES_MORE)
         hosts = set[str]()
         for number, rule in enumerate(spec.rules or ()):
             if not self._claim(key, f"spec.rules[{number}].host", host := rule.host or ANY):

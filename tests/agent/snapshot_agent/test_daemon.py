@@ -13,7 +13,7 @@ def test_only_files_with_the_agents_own_names_are_rotated_out() -> None:
     assert find_outdated(names, 9) == []
 
 
-def test_the_last_snapshot_of_a_lost_state_is_not_rotated_out() -> None:
+def test_the_snapshots_of_a_lost_state_are_not_rotated_out() -> None:
     names = [f"consul-{OLD + number}.snap" for number in (1, 2, 11, 12, 13)]
-    assert find_outdated(names, 1, OLD + 10) == [names[0], *names[2:4]]
+    assert find_outdated(names, 1, OLD + 10) == names[2:4]
     assert find_outdated(names, 1, OLD) == names[:4]

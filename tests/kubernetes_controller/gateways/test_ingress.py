@@ -415,6 +415,13 @@ def test_an_ingress_for_aws_is_internal_unless_it_says_otherwise() -> None:
     assert ask(sync(annotated(served, own), service), "http://x.test/") == "a"  # As 0.8 has served it.
 
 
+@pytest.mark.parametrize(("ports", "answer"), [({}, "308"), ({"listen-ports": '[{"HTTP":80},{"HTTPS":443}]'}, "a")])
+def test_an_ingress_with_a_certificate_of_aws_needs_https_by_default(ports: dict[str, str], answer: str) -> None:
+    own = {"scheme": "internet-facing", "certificate-arn": "arn", **ports}
+    annotations = {f"alb.ingress.kubernetes.io/{name}": value for name, value in own.items()}
+    assert ask(sync(annotated(ingress("one", "x.test Prefix / a"), annotations)), "http://x.test/") == answer
+
+
 def test_an_ingress_with_more_paths_than_a_document_has_room_for_is_served() -> None:
     paths = [f"/{number}/{'a' * 900}" for number in range(600)]
     synced = sync(ingress("one", "x.test Prefix / a"), ingress("large", *(f"x.test Prefix {path} b" for path in paths)))

@@ -61,14 +61,15 @@ def test_single_snapshots_are_kept_up_to_a_number_and_can_be_restored(agent: Age
     assert agent.request("GET", "/v1/kv/restored?raw") == (200, b"before")
 
 
-def test_new_servers_do_not_push_out_the_last_snapshot_of_a_lost_state(agent: Agent, tmp_path: Path) -> None:
+def test_new_servers_do_not_push_out_the_snapshots_of_a_lost_state(agent: Agent, tmp_path: Path) -> None:
     earlier = [tmp_path / f"consul-{OLD + number}.snap" for number in (1, 2)]
     for file in earlier:
         file.touch()
     words = f"-local-path={tmp_path}", "-retain=1", "-retain-lost-state"
     with denying(tmp_path / "agent", {"tokens": {"initial_management": ROOT}}) as new:
         runs = [_save(new, *words, f"-token={ROOT}") for _ in range(2)]
-    kept = {earlier[1], tmp_path / f"consul-{SAVED.findall(runs[1].stdout)[0]}.snap"}
+    assert f"the last snapshot from before is {earlier[1].name}" in runs[1].stdout
+    kept = {*earlier, tmp_path / f"consul-{SAVED.findall(runs[1].stdout)[0]}.snap"}
     assert set(tmp_path.glob("*.snap")) == kept
     without_acls = _save(agent, *words)
     assert without_acls.returncode == 1 and "the age of the servers' state is unknown" in without_acls.stderr

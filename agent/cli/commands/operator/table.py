@@ -414,7 +414,7 @@ namespaces together. A server's internal work is not listed.
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
             Flag(
                 "retain-lost-state",
-                "Also keep the last snapshot from before the servers lost their data.",
+                "Delete no snapshot from before the servers lost their data.",
                 "bool",
                 False,
             ),
