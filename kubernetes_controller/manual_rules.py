@@ -38,7 +38,7 @@ POLL_INTERVAL = 1.0
 _ALLOW, _DENY = "allow", "deny"
 _CLOSED = "Stands in for a narrower rule that was lost with the servers' data: restore a snapshot"
 _TRANSIENT = ClusterUnavailable, ForwardingInterrupted, WriteFailed
-_ADVICE = f"restore a snapshot, or delete the Secret {RULES_SECRET} to go on without its rules"
+_ADVICE = f"restore a snapshot, or delete the Secret {RULES_SECRET}: then the calls that only these entries deny pass"
 
 
 class ManualRules:
@@ -113,33 +113,39 @@ class ManualRules:
             return
         if follows_loss(await read_hold(self._cluster, self._method) or ""):
             secret = await self._context.api.find(object_path("Secret", self._context.home, RULES_SECRET))
+            problems = []
             for kind, text in decode_secret(secret or {}).items():
                 if text == TOO_LARGE:
-                    raise ApiError(f"the manual entries of the kind {kind} were too many for a copy: {_ADVICE}", 409)
-                for row in msgspec.json.decode(text):
-                    await self._write(parse_entry(row))
+                    problems.append(f"all of the kind {kind}, which were too many for a copy")
+                    continue
+                for entry in map(parse_entry, msgspec.json.decode(text)):
+                    if refusal := await self._write(entry):
+                        problems.append(f"{key_of(entry)} ({refusal})")
+            if problems:
+                raise ApiError(f"these manual entries are missing: {'; '.join(problems)}. To go on, {_ADVICE}", 409)
         self._is_written = True
 
-    async def _write(self, entry: ConfigEntry) -> None:
-        """Write an entry of the copy; intentions that the servers refuse are closed. Raises ApiError."""
+    async def _write(self, entry: ConfigEntry) -> str:
+        """Write an entry of the copy; returns why that is impossible, or "". Raises ApiError."""
         key = key_of(entry)
+        if key.namespace == ANY_NAMESPACE and not self._keeper.is_enabled():
+            return "intentions to */* need namespaces"
         if key.namespace and not await self._ensure_namespace(key.namespace):
             log.warning("a manual entry waits for a snapshot, as its namespace does: %s", key)
-            return
+            return ""
         tenant = {"ns": spelled(key.namespace)} if key.namespace else {}
         row = await self._cluster.get(join_path(f"/v1/config/{key.kind}", key.name), **tenant)
         put = partial(self._put, {**tenant, "cas": str(row["ModifyIndex"] if row is not None else 0)})
-        if isinstance(entry, ServiceIntentionsConfigEntry):
-            present = parse_entry(row) if row is not None else None
-            entry = combine_intentions(present, entry) if isinstance(present, ServiceIntentionsConfigEntry) else entry
-            if refusal := await put(entry):
-                log.warning("callers with permissions or a JWT are denied until a restore: %s: %s", key, refusal)
-                refusal = await put(close_intentions(entry))
-        else:
-            refusal = await put(entry)
-        if refusal:
-            raise ApiError(f"the manual entry {key} is refused ({refusal}): {_ADVICE}", 409)
-        log.info("wrote a manual entry again: %s", key)
+        present = parse_entry(row) if row is not None else None
+        if isinstance(entry, ServiceIntentionsConfigEntry) and isinstance(present, ServiceIntentionsConfigEntry):
+            entry = combine_intentions(present, entry)
+        if not (refusal := await put(entry)):
+            log.info("wrote a manual entry again: %s", key)
+            return ""
+        if isinstance(entry, ServiceIntentionsConfigEntry) and not await put(close_intentions(entry)):
+            log.warning("callers with permissions or a JWT are denied until a restore: %s: %s", key, refusal)
+            return ""
+        return refusal
 
     async def _put(self, params: Mapping[str, str], entry: ConfigEntry) -> str:
         """Write an entry; returns why the servers refuse it, or "". Raises ApiError if another attempt may succeed."""
@@ -160,12 +166,9 @@ class ManualRules:
                 if reason := await self._keeper.ensure(item.metadata.name):
                     raise ApiError(reason, 409)
                 return True
-        is_enabled = self._keeper.is_enabled()
-        if namespace != ANY_NAMESPACE:
-            return is_enabled and await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
-        if not is_enabled:
-            raise ApiError(f"the manual intentions to */* need namespaces: create one, or {_ADVICE}", 409)
-        return True
+        if not self._keeper.is_enabled():
+            return False
+        return namespace == ANY_NAMESPACE or await self._cluster.get(join_path("/v1/namespace", namespace)) is not None
 
 
 def _drop_legacy_fields(source: SourceIntention) -> SourceIntention:

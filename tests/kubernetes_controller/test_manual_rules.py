@@ -112,9 +112,10 @@ def test_permissions_that_the_servers_refuse_deny_their_caller():
 
 
 def test_a_policy_that_the_servers_refuse_keeps_the_hold(caplog):
-    servers = Servers(POLICY)
+    servers = Servers(POLICY, {**POLICY, "Name": "other"})
     servers.refused = "strict"
-    assert not recover(servers) and "restore a snapshot, or delete the Secret" in caplog.text
+    assert not recover(servers) and "missing: workload-policy/strict (invalid). To go on, restore" in caplog.text
+    assert [entry["Name"] for entry in servers.entries.values()] == ["other"]
 
 
 def test_intentions_to_all_namespaces_keep_the_hold_until_there_are_namespaces(caplog):

@@ -14,7 +14,7 @@ from mesh.documents.gateway_api.ingress_routes import HTTP, PROTOCOLS
 WAIVER = "lictor.io/ignore-annotations"
 """The annotation of an Ingress or its class that lists the names of annotations without effect."""
 _AWS = "alb.ingress.kubernetes.io/"
-_AWS_SCHEME, _AWS_CERTIFICATE, _AWS_PORTS = (_AWS + name for name in ("scheme", "certificate-arn", "listen-ports"))
+_AWS_SCHEME, AWS_CERTIFICATE, _AWS_PORTS = (_AWS + name for name in ("scheme", "certificate-arn", "listen-ports"))
 
 # These are searched in names, in lower case.
 _OF_CONTROLLER = re.compile(
@@ -176,8 +176,8 @@ def find_effects(annotations: Mapping[str, str]) -> dict[str, Effect]:
     effects = {name: find_effect(name, value) for name, value in sorted(annotations.items())}
     if any(name.startswith(_AWS) for name in annotations):
         effects.setdefault(_AWS_SCHEME, Effect.INTERNAL_BY_DEFAULT)
-    if _AWS_CERTIFICATE in annotations and _AWS_PORTS not in annotations:  # Then only port 443 is open.
-        effects[_AWS_CERTIFICATE] = Effect.NEEDS_HTTPS
+    if AWS_CERTIFICATE in annotations and _AWS_PORTS not in annotations:  # Then only port 443 is open.
+        effects[AWS_CERTIFICATE] = Effect.NEEDS_HTTPS
     return effects
 
 

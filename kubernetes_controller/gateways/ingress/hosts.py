@@ -7,6 +7,7 @@ import msgspec
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.ingress.annotations import (
+    AWS_CERTIFICATE,
     UNCERTAIN,
     WAIVER,
     AnnotationEffects,
@@ -45,7 +46,7 @@ _CLOSING = {
     Effect.DIVERTS: "rewrites or redirects requests, which needs an HTTPRoute here",
     Effect.DIVERTS_ROOT: "redirects requests, which needs an HTTPRoute here",
 }
-_ADVICE = f"To go without it, name it in the Ingress's annotation {WAIVER}"
+_ADVICE = f"To go without the annotation, name it in the Ingress's annotation {WAIVER}"
 _MAX_NAMED_PATHS = 10
 
 
@@ -99,6 +100,8 @@ class IngressHosts:
             asking = _name_annotations(effects.names[Effect.NEEDS_HTTPS])
             reason = f"is missing, but {asking} redirects requests to HTTPS: name a Secret with a certificate there"
             self.note(key, "spec.tls", f"{reason}. {_ADVICE}", DENIES_MORE)
+        elif AWS_CERTIFICATE in effects.values and not spec.tls:
+            self.note(key, "spec.tls", f"is missing, so there is no HTTPS: {AWS_CERTIFICATE} cannot replace a Secret")
         hosts = set[str]()
         for number, rule in enumerate(spec.rules or ()):
             if not self._claim(key, f"spec.rules[{number}].host", host := rule.host or ANY):

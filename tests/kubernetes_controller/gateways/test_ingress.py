@@ -419,7 +419,8 @@ def test_an_ingress_for_aws_is_internal_unless_it_says_otherwise() -> None:
 def test_an_ingress_with_a_certificate_of_aws_needs_https_by_default(ports: dict[str, str], answer: str) -> None:
     own = {"scheme": "internet-facing", "certificate-arn": "arn", **ports}
     annotations = {f"alb.ingress.kubernetes.io/{name}": value for name, value in own.items()}
-    assert ask(sync(annotated(ingress("one", "x.test Prefix / a"), annotations)), "http://x.test/") == answer
+    synced = sync(annotated(ingress("one", "x.test Prefix / a"), annotations))
+    assert ask(synced, "http://x.test/") == answer and "spec.tls is missing" in synced.events["one"]
 
 
 def test_an_ingress_with_more_paths_than_a_document_has_room_for_is_served() -> None:
