@@ -106,7 +106,9 @@ class CatalogWriter:
         for start in range(0, len(items), MAX_CONCURRENT_WRITES):
             await checkpoint()
             changed = [item for item in items[start : start + MAX_CONCURRENT_WRITES] if self._update_digest(*item)]
-            for error in await asyncio.gather(*(self._put(*item) for item in changed), return_exceptions=True):
+            # A removal that ends before a write has begun forgets the digest, so the write gets it now.
+            writes = [self._put(key, body, self._desired_digests[key]) for key, body in changed]
+            for error in await asyncio.gather(*writes, return_exceptions=True):
                 if isinstance(error, ApiError) and not error.status:
                     raise error
                 rejection = error if isinstance(error, Exception) else rejection
@@ -118,8 +120,7 @@ class CatalogWriter:
         self._desired_digests[key] = digest
         return self._written_digests.get(key) != digest
 
-    async def _put(self, key: ID, body: dict[str, Any]) -> None:
-        digest = self._desired_digests[key]
+    async def _put(self, key: ID, body: dict[str, Any], digest: str) -> None:
         await self._cluster.put("/v1/catalog/register", {**body, "Check": {**body["Check"], "Notes": digest}})
         self._written_digests[key] = digest
 
