@@ -15,7 +15,7 @@ from agent.proxies.snapshot_sources import ServedProxy
 from agent.proxies.states import Delivery, Standing
 from mesh import naming
 from mesh.envoy.delta.stream import DeltaStream
-from mesh.envoy.resource import ROOTS, SECRET, Resource, Resources, with_resources, with_version
+from mesh.envoy.resource import FILTER, ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.parts import Snapshot
@@ -42,6 +42,9 @@ class EnvoyStream(Protocol):
 
     def refresh(self) -> None:
         """Build the resources again."""
+
+    def list_failed_plugins(self, owner: str) -> list[str]:
+        """See `DeltaXdsStream`."""
 
 
 class _Link:
@@ -78,16 +81,19 @@ class _Link:
             return composed
         if not stream.snapshots and self.record.refusal is not None and self.record.is_refused(now):
             return self.record.refusal  # A token that lacks a right is refused only once there is something to send.
-        if stream.problems and composed.delivery is not Delivery.STALLED and (rejection := self._find_rejection()):
+        if composed.delivery is not Delivery.STALLED and (rejection := self._find_rejection()):
             ports = stream.history.list_closed_ports(self.owner)
             return Observation(composed.standing, Delivery.REJECTED, rejection, ports)
         return self._progress.observe(composed, stream.is_delivered, stream.answers, now)
 
     def _find_rejection(self) -> str:
+        plugins = self.stream.list_failed_plugins(self.owner)
         for kind, reason in self.stream.problems.items():
+            if kind == FILTER and plugins:
+                continue
             if not self.owner or self.stream.history.is_rejected(kind, self.owner):
                 return f"Envoy rejects a {kind.rpartition('.')[2]}: {reason}"
-        return ""
+        return "; ".join(plugins)
 
     def list_rules(self) -> ListenerRules | None:
         return self.stream.history.list_held(self.owner, is_trusted=not self.proxy.refusal)

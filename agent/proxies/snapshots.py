@@ -33,6 +33,7 @@ from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnap
 from mesh.snapshot.dependencies import Dependency, Identity, Intentions, IntentionUpstreams
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
 from mesh.snapshot.parts import Endpoint
+from mesh.snapshot.plugins import list_running
 from model.errors import (
     AccessDenied,
     ACLNotFound,
@@ -408,7 +409,8 @@ class ProxySnapshots:
         proxy_id, service, version, follower = proxy[0], registration.service, handle.version, handle.follower
         follower.changed.clear()
         loop = asyncio.get_running_loop()
-        registration = registration._replace(peer_paths=handle.peer_paths.list_keepable(loop.time()))
+        paths = handle.peer_paths.list_keepable(loop.time())
+        registration = registration._replace(peer_paths=paths, plugins=list_running(handle.snapshot))
         answers = self._read(handle, follower.sources)
         while True:
             composition = await compose_or_offload(handle, registration, answers)

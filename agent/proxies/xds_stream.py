@@ -30,7 +30,7 @@ from mesh.envoy.bootstrap import traffic_sink
 from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
-from mesh.envoy.resource import LISTENER, ORDER, SECRET, Resources
+from mesh.envoy.resource import FILTER, LISTENER, ORDER, SECRET, Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
@@ -151,7 +151,13 @@ class DeltaXdsStream:
 
     def translation_problems(self, key: ScopedID) -> tuple[str, ...]:
         """Return what is withheld from this Envoy for one of its `proxy_keys`, and why."""
-        return self._translator.problems_of(self._label if self._known_as else naming.service_label(*key))
+        label = self._label if self._known_as else naming.service_label(*key)
+        return *self.list_failed_plugins(naming.owner_name(label)), *self._translator.problems_of(label)
+
+    def list_failed_plugins(self, owner: str) -> list[str]:
+        """Return the problems of the plugins that do not run; in a shared Envoy, of those of one `owner`."""
+        failures = self.delta.list_failed_plugins().items()
+        return [text for name, text in failures if self._hosted is None or self._hosted.has_filter(owner, name)]
 
     def refresh(self) -> None:
         """Rebuild the resources even though the snapshot's version is unchanged."""
@@ -356,7 +362,7 @@ class DeltaXdsStream:
             self._has_secrets = True
             self._links.note_secrets(request.known)
             self.update_links()
-        elif request.problem is not None:
+        elif request.problem is not None or (request.kind == FILTER and self.delta.list_failed_plugins()):
             self._links.note_rejection()
         elif request.kind == LISTENER:
             self._links.note_answer()

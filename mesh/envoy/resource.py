@@ -55,6 +55,8 @@ class Resource(NamedTuple):
     """The end of the encoding, which `encoded` lacks: a module, too large to be copied or hashed. It comes alone."""
     is_placeholder: bool = False
     """Whether it is only for an Envoy that has no version yet: another agent may have given it the real one."""
+    failure: str = ""
+    """For a plugin, the proxy's problem while Envoy rejects this resource, or has it as a placeholder."""
     layout: "ListenerLayout | None" = None
     """That of a listener with filter chains, unless it is a custom one."""
     decides_access: bool = False

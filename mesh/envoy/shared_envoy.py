@@ -87,6 +87,12 @@ class HostResources:
         """Remove all proxies but these."""
         self._proxies = {proxy_id: proxy for proxy_id, proxy in self._proxies.items() if proxy_id in proxy_ids}
 
+    def has_filter(self, owner: str, name: str) -> bool:
+        """Return whether the proxy with a name from `naming.owner_name` uses a filter."""
+        return any(
+            name in item.renamed[FILTER] for key, item in self._proxies.items() if naming.owner_name(key) == owner
+        )
+
     def resources(self) -> Resources:
         """Return the resources of all proxies, in the order of their IDs.
 
@@ -127,8 +133,7 @@ def rename_resources(proxy_id: str, resources: Resources, network: Network | Non
         # Keys are only held in their snapshot, not in a cache.
         rename = _rename_resource if kind == SECRET else _rename_cached
         prefixed = (
-            item if item.tail or item.is_placeholder else rename(owner, kind, item, network)
-            for item in flatten(resources[kind]).values()
+            item if item.tail else rename(owner, kind, item, network) for item in flatten(resources[kind]).values()
         )
         renamed[kind] = {item.name: item for item in prefixed}
     return ProxyResources(renamed, {name: _listener_address(item) for name, item in renamed[LISTENER].items()})
@@ -144,7 +149,8 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
     body = discovery_pb2.Resource.FromString(resource.encoded).resource
     message = unpack(body)
     _prefix_names(message, owner)
-    name = naming.owned_name(owner, resource.name)
+    is_common = kind == FILTER and naming.is_module_filter(resource.name)
+    name = resource.name if is_common else naming.owned_name(owner, resource.name)
     if kind == FILTER:
         message.name = name
     if network is not None:

@@ -17,7 +17,7 @@ from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_authorization, custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
 from mesh.envoy.downgrade import downgrade
-from mesh.envoy.extensions import istio_metrics
+from mesh.envoy.extensions import istio_metrics, tracing
 from mesh.envoy.extensions.apply import (
     Assignment,
     add_caller_metadata,
@@ -28,7 +28,8 @@ from mesh.envoy.extensions.apply import (
     select_by_version,
     select_for_parts,
 )
-from mesh.envoy.extensions.plugins import plugin_resources
+from mesh.envoy.extensions.plugins import plugin_resources, select_request_plugins
+from mesh.envoy.extensions.telemetry import find_tracing
 from mesh.envoy.extensions.upstreams import extend_cluster, extend_routes
 from mesh.envoy.http.jwt import (
     CLAIM_HEADERS,
@@ -111,6 +112,7 @@ def translate_snapshot(
     combined = tuple(item for item in selected if item.name in COMBINED)
     for_clusters, for_routes = select_for_parts(extensions)
     release = parse_release(envoy_version)
+    names_spans = find_tracing(combined, "outbound") is not None
     result: dict[str, list[Resource]] = {kind: [] for kind in ORDER}
 
     def add(kind: str, name: str, make: Callable[[], Resource]) -> bool:
@@ -130,14 +132,15 @@ def translate_snapshot(
         location = istio_metrics.locate_cluster(cluster, telemetry.workload) if telemetry.workload else None
         tls, cluster = cluster.tls, cluster_with_groups(cluster, envoy_version)
         own = tuple(item for item in revocations if tls is not None and tls.mesh and item[0] == tls.peer)
-        return _translate_cluster(cluster, for_clusters, envoy_version, location, own)
+        return _translate_cluster(cluster, for_clusters, envoy_version, location, own, names_spans)
 
     def make_listener(listener: Listener) -> Resource:
         counted_kind = snapshot.kind if counts_traffic else None
         admissions = describe_admissions(listener, tables_by_name, clusters_by_name, revocations)
         listener = listener_with_groups(listener, envoy_version)
-        if naming.is_detection(listener.name):  # Logs and extensions are in the chains that lead to it.
-            return _translate_listener(listener, admissions, Telemetry(), (), (), release, counted_kind)
+        if naming.is_detection(listener.name):  # Logs and the other extensions are in the chains that lead to it.
+            for_requests = select_request_plugins(combined)
+            return _translate_listener(listener, admissions, Telemetry(), (), for_requests, release, counted_kind)
         return _translate_listener(listener, admissions, telemetry, extensions, combined, release, counted_kind)
 
     tables_by_name = {table.name: table for table in snapshot.routes}
@@ -198,7 +201,7 @@ def translate_snapshot(
             refuse_all_requests(config)
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
-    result[FILTER] += plugin_resources(combined, snapshot.modules, release)
+    result[FILTER] += plugin_resources(combined, snapshot, release)
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
     return update_endpoints(by_name, snapshot, problem, envoy_version, admin)
 
@@ -261,11 +264,14 @@ def _translate_cluster(
     envoy_version: str,
     location: str | None,
     revocations: Revocations,
+    names_spans: bool,
 ) -> Resource:
     """Translate a cluster. `location` is that in Istio's metrics; None if the proxy has none."""
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
     if location is not None:
         istio_metrics.label_cluster(message, cluster, location)
+    if names_spans:
+        tracing.name_cluster(message, cluster)
     apply_extensions(message, cluster, extensions)
     if message.HasField("load_assignment"):
         apply_extensions(message.load_assignment, Assignment(cluster), endpoint_extensions(extensions))

@@ -60,6 +60,7 @@ ADVICE = {
     ),
     "proxy-lacks-namespace-rule": "Register the service with a token whose policy reads it in a namespace block.",
     "proxy-problem": "Correct this setting.",
+    "plugin-failed": "Supply or correct its module, or remove the plugin. lictor tries again by itself.",
     "envoy-refuses": "Correct the entry or escape hatch behind it; until then, it may refuse allowed calls.",
     "certificate-expired": "Find out why it was not renewed: check the agent's log and the machine's clock.",
     # gRPC programs

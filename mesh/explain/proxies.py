@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings, Level
-from mesh.extensions.plugins import MODULE_PROBLEM
+from mesh.extensions.plugins import MAY_REFUSE, MODULE_PROBLEM, REFUSES, REFUSES_ALL, SKIPPED
 from mesh.naming import OUTBOUND_LISTENER, PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
 from model.errors import AccessDenied, classify
@@ -16,6 +16,7 @@ from model.structs.proxy_status import SyncState
 
 _PROXY_CONTEXT = "the proxy's configuration"
 """The prefix of problems that affect all calls; see `mesh.snapshot.draft.Draft`."""
+_PLUGIN_FAILURES = (SKIPPED, MAY_REFUSE, REFUSES_ALL, *REFUSES.values())
 _DENIED_NAMESPACE = re.compile(r'lacks permission .* in namespace "([^"]+)"')
 
 
@@ -64,7 +65,13 @@ def check_proxy(
         findings.fault("proxy-stalled", f"The proxy {proxy_id} accepts connections, but completes no TLS handshake")
     if state.valid_before and state.valid_before <= now:
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
+    failures = [problem for problem in state.problems or () if problem.startswith(_PLUGIN_FAILURES)]
+    direction = "inbound" if is_inbound and registration.kind == CONNECT_PROXY else "outbound"
+    for failure in failures:
+        findings.add(_rate_plugin_failure(failure, direction), "plugin-failed", f"At the proxy {proxy_id}, {failure}")
     for kind, reason in (state.refused or {}).items():
+        if failures and kind.endswith("TypedExtensionConfig"):
+            continue
         text = f"Envoy of {proxy_id} rejects a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
         if kind.endswith("Listener") and state.has_earlier_listeners and state.may_lack_additions:
             findings.hidden("envoy-refuses", f"{text}; the upstreams and rights that were added since may be missing")
@@ -77,6 +84,8 @@ def check_proxy(
         else:
             findings.warn("envoy-refuses", text)
     for problem in state.problems or ():
+        if problem in failures or (failures and problem.startswith(MODULE_PROBLEM)):
+            continue
         if not (
             service in problem or PUBLIC_LISTENER in problem or problem.startswith((_PROXY_CONTEXT, MODULE_PROBLEM))
         ):
@@ -88,6 +97,13 @@ def check_proxy(
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)
+
+
+def _rate_plugin_failure(failure: str, direction: str) -> Level:
+    """Return what a plugin that does not run means for the calls of one direction."""
+    if failure.startswith((REFUSES_ALL, REFUSES[direction])):
+        return Level.FAULT
+    return Level.HIDDEN if failure.startswith(MAY_REFUSE) else Level.WARNING
 
 
 def check_sync(subject: str, state: ProxyState, findings: Findings, level: Level = Level.FAULT) -> None:

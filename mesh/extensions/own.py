@@ -4,6 +4,7 @@ import re
 from typing import Annotated
 
 from mesh.extensions.base import Arguments
+from mesh.extensions.telemetry import OPEN_TELEMETRY, ZIPKIN, Provider, TraceRule
 from mesh.load_balancers import check_balancer
 from model.codec.wire import Name, ReadableDuration, Wire
 from model.errors import RpcError
@@ -302,6 +303,16 @@ class Tracing(Arguments, frozen=True):
         """Host and port of the collector."""
         host, _, port = (self.open_telemetry or self.zipkin).rpartition(":")
         return host.strip("[]"), int(port)
+
+    @property
+    def rule(self) -> TraceRule:
+        """The same as a rule of lictor/telemetry."""
+        host, port = self.collector
+        if self.open_telemetry:
+            provider = Provider(type=OPEN_TELEMETRY, host=host, port=port, path="/v1/traces")
+        else:
+            provider = Provider(type=ZIPKIN, host=host, port=port, trace_context=True)
+        return TraceRule(provider=provider, percent=self.percent)
 
     def problems(self) -> list[str]:
         result = _percent_problems(self.percent)

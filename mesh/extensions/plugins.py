@@ -14,6 +14,9 @@ ON_FAILURE = ("close", "open", "reload")
 PULL_POLICIES = ("", "always", "if-not-present")
 MODULE_PROBLEM = "a plugin's module"
 """The beginning of a proxy's problems with pulls."""
+SKIPPED, MAY_REFUSE, REFUSES_ALL = "a plugin is skipped", "a plugin may refuse calls", "a plugin refuses all calls"
+REFUSES = {direction: f"a plugin refuses {direction} calls" for direction in DIRECTIONS}
+"""These begin the problem of a proxy whose plugin does not run, by what that means for calls."""
 _URL = re.compile(r"file:///[!-~]+|https?://(?:[A-Za-z0-9_.-]{1,253}|\[[0-9a-fA-F:]+\])(?::[0-9]{1,5})?(?:/[!-~]*)?")
 
 
@@ -48,14 +51,20 @@ class Plugin(Arguments, frozen=True):
     url: str = ""
 
     @property
+    def is_pulled(self) -> bool:
+        """Whether the agent downloads the module."""
+        return self.url.startswith((SCHEME, "http"))
+
+    @property
     def is_remote(self) -> bool:
-        """Whether the proxy has to download the module."""
+        """Whether Envoy can download the module, too, while its agent lacks it: that needs a checksum, and no image."""
         return self.url.startswith("http") and bool(self.sha256)
 
     @property
-    def is_pulled(self) -> bool:
-        """Whether the agent has to download the module: Envoy knows no images, and needs a checksum."""
-        return self.url.startswith((SCHEME, "http")) and not self.is_remote
+    def label(self) -> str:
+        """Its name, and its URL without the query, which may be a signature."""
+        source = re.split("[?#]", self.url)[0][:300]
+        return (self.name[:200] or "lictor/plugin") + (f" ({source})" if source else "")
 
     @property
     def is_pulled_always(self) -> bool:
@@ -64,6 +73,17 @@ class Plugin(Arguments, frozen=True):
         if self.sha256 or (image is not None and image.digest):
             return False
         return self.pull_policy == "always" or (not self.pull_policy and image is not None and image.tag == LATEST)
+
+    def describe_failure(self, is_certain: bool = True) -> str:
+        """Return the beginning of a proxy's problem while the plugin does not run, or may not."""
+        sides = {item.listener for item in self.match or [PluginMatch()] if not item.ports}
+        if self.on_failure == "open":
+            effect = SKIPPED
+        elif not (is_certain and sides):
+            effect = MAY_REFUSE
+        else:
+            effect = REFUSES.get(min(sides), REFUSES_ALL) if len(sides) == 1 else REFUSES_ALL
+        return f"{effect}: {self.label}"
 
     def without_code(self) -> "Plugin":
         """Return the plugin for proxies that cannot run it."""

@@ -21,7 +21,7 @@ EXT_AUTHZ, LAMBDA = "builtin/ext-authz", "builtin/aws/lambda"
 CONNECTIONS, LIMITS, STICKY = "lictor/connections", "lictor/limits", "lictor/sticky"
 ISTIO_METRICS, PLUGIN, TELEMETRY = "lictor/istio-metrics", "lictor/plugin", "lictor/telemetry"
 LINKERD_IDENTITY = "lictor/linkerd-identity"
-COMBINED = (ISTIO_METRICS, LINKERD_IDENTITY, PLUGIN, TELEMETRY)
+COMBINED = (ISTIO_METRICS, LINKERD_IDENTITY, PLUGIN, TELEMETRY, TRACING)
 """The extensions that change only listeners, where all of one name are applied together."""
 KINDS: dict[str, type[Arguments]] = {
     LAMBDA: Lambda,

@@ -28,7 +28,7 @@ class Provider(Wire, frozen=True):
     """Where lines or spans go: a file at `path`, by default standard output, or a collector at `host` and `port`.
 
     A collector of spans has its URL's `path`; without one, OpenTelemetry uses gRPC. `text_format` and `fields` have the
-    variables of Envoy's access logs.
+    variables of Envoy's access logs. With `trace_context`, Zipkin's tracer reads and sets `traceparent`, too.
     """
 
     fields: dict[str, str] | None = None
@@ -38,6 +38,7 @@ class Provider(Wire, frozen=True):
     path: str = ""
     port: int = 0
     text_format: str = ""
+    trace_context: bool = False
     type: str = ""
 
     @property

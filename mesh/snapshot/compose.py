@@ -22,9 +22,11 @@ from mesh.snapshot.draft import Draft, Registration, Results, find_results
 from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
+from mesh.snapshot.idle_extensions import report_idle_extensions
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, TrustBundle, WorkloadLabels
 from mesh.snapshot.peer_paths import PeerPaths
+from mesh.snapshot.plugins import add_modules
 from mesh.snapshot.pod.further import merge_further_services
 from mesh.snapshot.policies.chains import add_policy_filters
 from mesh.snapshot.policies.gateways import add_gateway_policies
@@ -104,7 +106,9 @@ def _compose_own(registration: Registration, results: Results) -> OwnPart:
     add_telemetry_listener(draft, trust_domain)
     add_extensions(draft, trust_domain, draft)
     merge_further_services(draft, trust_domain)
+    add_modules(draft)
     finish_calls(draft)
+    report_idle_extensions(draft)
     add_gateway_policies(draft, trust_domain)
     add_policy_filters(draft)
     remove_collisions(draft)
@@ -140,6 +144,8 @@ def _build_snapshot(draft: Draft, name: str, roots: TrustBundle, leaf: Leaf) -> 
         has_unprivileged_code=any(map(_has_unprivileged_code, (draft, *draft.further))),
         namespace=draft.namespace,
         modules=draft.modules,
+        missing_modules=draft.missing_modules,
+        awaits_modules=draft.awaits_modules,
         counts_traffic=draft.settings.flag("traffic_stats", default=True),
         further_services=tuple(item.service.destination for item in draft.further),
         further_ids=tuple(item.service.id for item in draft.further),

@@ -41,7 +41,7 @@ from mesh.snapshot.endpoints import (
     without_critical_checks,
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
-from mesh.wasm.references import Module
+from mesh.wasm.references import ModuleState
 from model.kinds import CRITICAL, SERF_HEALTH, EntryKind, ServiceKind
 from model.namespaces import Stored, spelled
 from model.structs.base import Meta, Query
@@ -173,13 +173,6 @@ class KeysAddress(Dependency[str], frozen=True):
         return reply
 
 
-class ModuleState(NamedTuple):
-    """A plugin's module if there is one, and why it is missing or may be outdated."""
-
-    module: Module | None = None
-    problem: str = ""
-
-
 class ModuleReply(Meta, frozen=True):
     """The reply to a `PluginModule`; it never leaves the agent."""
 
@@ -187,7 +180,7 @@ class ModuleReply(Meta, frozen=True):
 
 
 class PluginModule(Dependency[ModuleState], frozen=True):
-    """The module at a URL, from an image with the digest `checksum` if that is set. The agent pulls it.
+    """The module at a URL, from a file or an image with the digest `checksum` if that is set. The agent pulls it.
 
     It is pulled again for each new `revision`; without one, only if the agent does not have it.
     """

@@ -45,7 +45,7 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.peer_paths import PeerPath
 from mesh.snapshot.settings import PROXY_KEYS, Settings
-from mesh.wasm.references import Module
+from mesh.wasm.references import Module, ModuleState
 from model.budget import charge
 from model.kinds import EntryKind, ServiceKind
 from model.namespaces import ANY_NAMESPACE, Stored, partition_problem, resolve, spelled, stored
@@ -76,6 +76,13 @@ class PodServices(NamedTuple):
     further: tuple[NodeService, ...] = ()
 
 
+class RunningPlugin(NamedTuple):
+    """A plugin of a proxy's last snapshot, with its module if that was pulled."""
+
+    extension: Extension
+    module: Module | None
+
+
 class Registration(NamedTuple):
     """A proxy as registered with its agent, central defaults included.
 
@@ -85,7 +92,7 @@ class Registration(NamedTuple):
     the one that lictor emulates. `has_ipv6`: whether connections by IPv6 may be redirected to the proxy, too.
     `locality` is where the proxy runs, if that is known. `recursors` are the DNS servers for names outside the mesh,
     for a proxy that may have to answer DNS requests, else None. For the sidecar of a `pod`, `service` is its main one.
-    `peer_paths` are those that the proxy is serving, and may keep.
+    `peer_paths` are those that the proxy is serving, and may keep; `plugins` likewise.
     """
 
     service: NodeService
@@ -102,6 +109,7 @@ class Registration(NamedTuple):
     pod: PodServices | None = None
     activator_ports: ActivatorPorts = ()
     peer_paths: Mapping[ServiceRef, Set[PeerPath]] = {}
+    plugins: tuple[RunningPlugin, ...] = ()
 
 
 class Unavailable(NamedTuple):
@@ -159,6 +167,8 @@ class Draft:
         self.kept_paths: set[PeerPath] = set()
         self.extensions: list[Extension] = []
         self.modules: dict[str, Module] = {}
+        self.missing_modules: dict[str, ModuleState] = {}
+        self.awaits_modules = False
         self.wanted_calls: SharedCalls | None = None
         """For a transparent proxy, the result of `describe_calls`."""
         self.udp_listeners: list[UdpListener] = []
@@ -185,7 +195,7 @@ class Draft:
         self.dependencies |= draft.dependencies  # Those of its upstreams.
         draft.dependencies, draft.routes, draft.peers = self.dependencies, self.routes, self.peers
         draft.clusters, draft.endpoints, draft.certificates = self.clusters, self.endpoints, self.certificates
-        draft.modules, draft.current_paths, draft.kept_paths = self.modules, self.current_paths, self.kept_paths
+        draft.current_paths, draft.kept_paths = self.current_paths, self.kept_paths
         self.further.append(draft)
         return draft
 

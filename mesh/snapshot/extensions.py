@@ -3,7 +3,6 @@
 The other extensions of called services are part of clusters and routes; see `mesh.snapshot.calls.extensions`.
 """
 
-import hashlib
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -17,7 +16,7 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lua, Patch, PatchedService, PropertyOverride, Wasm
 from mesh.extensions.own import Jwt, PlainCallers
-from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
+from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
@@ -34,8 +33,9 @@ from mesh.extensions.rules import (
 from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_entry, is_marked
 from mesh.requests import WeightedCluster
 from mesh.services.central_defaults import ENVOY_EXTENSIONS, PORT_PROTOCOLS
+from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.calls.requests import require_calls
-from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices, PluginModule
+from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from mesh.snapshot.settings import Settings
@@ -235,18 +235,24 @@ def _add_extension(
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
         settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
-        owner = draft.registration.pod.main if draft.registration.pod is not None else draft.service
-        settings.setdefault("ServiceName", owner.proxy.destination_service_name or owner.service)
+        settings.setdefault("ServiceName", _name_in_traces(draft, extension))
     if extension.name == LINKERD_IDENTITY:
         settings = {"TrustDomain": trust_domain}
     arguments = json.dumps(settings, sort_keys=True)
-    if isinstance(decoded, Plugin) and decoded.is_pulled and draft.registration.reads_http:
-        _add_module(draft, decoded, arguments)
     label = naming.service_label(upstream.destination_name, namespace) if upstream is not None else ""
     context = namespace if draft.has_namespaces else None
     draft.extensions.append(
         Extension(extension.name, arguments, extension.required, extension.envoy_version, label, cluster, context)
     )
+
+
+def _name_in_traces(draft: Draft, extension: EnvoyExtension) -> str:
+    """Return a proxy's name in traces. Services of different namespaces have different ones."""
+    owner = draft.registration.pod.main if draft.registration.pod is not None else draft.service
+    name = owner.proxy.destination_service_name or owner.service
+    is_istios = extension.name == TELEMETRY and owner.kind == CONNECT_PROXY
+    namespace = (owner.meta or {}).get(KUBERNETES_NAMESPACE, "") if is_istios else ""
+    return ".".join(filter(None, (name, namespace or owner.namespace)))
 
 
 def _find_cluster(draft: Draft, service: str) -> str:
@@ -295,22 +301,6 @@ def _with_targets(draft: Draft, patch: Patch) -> Patch:
         clusters = _list_upstream_clusters(draft, label, with_queries=False)
         services += (PatchedService(item.service, item.namespace) for item in clusters if item.service_label != label)
     return replace(patch, resource_filter=replace(patch.resource_filter, services=services or None))
-
-
-def _add_module(draft: Draft, plugin: Plugin, arguments: str) -> None:
-    """Add the module of a plugin, or the reason why it is missing."""
-    revision = ""
-    if plugin.is_pulled_always:  # The same in all proxies, unlike `arguments`.
-        revision = hashlib.sha256(json.dumps(plugin.to_arguments(), sort_keys=True).encode()).hexdigest()
-    dependency = PluginModule(plugin.url, plugin.sha256, revision)
-    if (state := draft.require(dependency)) is None:
-        return
-    effect = "is skipped" if plugin.on_failure == "open" else "refuses its calls"
-    effect += " unless Envoy has the module already"
-    if state.module is not None:
-        draft.modules[arguments], effect = state.module, "runs the one that was pulled earlier"
-    if state.problem:  # The reason comes first, since reports between agents are shortened.
-        draft.add_problem(f"{MODULE_PROBLEM} {state.problem}; {plugin.name[:200] or PLUGIN} ({dependency}) {effect}")
 
 
 def _called_service(arguments: Arguments) -> ServiceRef:

@@ -15,7 +15,7 @@ import msgspec
 from mesh import naming
 from mesh.policies.authorization import Authorization, JwtProvider
 from mesh.requests import HashPolicy, Normalization, Part, UpstreamExtension, VirtualHost, WeightedCluster
-from mesh.wasm.references import Module
+from mesh.wasm.references import Module, ModuleState
 from model.namespaces import Stored
 from model.structs.catalog import ServiceRef
 
@@ -552,6 +552,10 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The IDs of their proxies' registrations."""
     modules: dict[str, Module] = {}
     """By the `arguments` of their plugins. Those that are not pulled yet are missing."""
+    missing_modules: dict[str, ModuleState] = {}
+    """The states of those."""
+    awaits_modules: bool = False
+    """Whether it has the earlier version of a plugin whose new module is being pulled."""
     counts_traffic: bool = False
     """Whether a built-in proxy is to count its connections and report them."""
 

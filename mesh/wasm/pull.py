@@ -16,7 +16,7 @@ from http_client.request import Request, Target, follow_redirect, parse_url
 from http_client.response import ExchangeError, Head
 from mesh.wasm.addresses import Peers, is_local_host, is_private
 from mesh.wasm.archives import MAX_MODULE, TOO_LARGE, unpack_module
-from mesh.wasm.errors import PullError
+from mesh.wasm.errors import PullError, Unreachable
 from mesh.wasm.manifests import MEDIA_TYPES, Manifest, choose_image, choose_layer, parse_manifest
 from mesh.wasm.references import Image, Module, parse_image
 
@@ -46,7 +46,7 @@ class Reply(NamedTuple):
     peer: str
 
 
-class NoResponse(PullError):
+class NoResponse(Unreachable):
     """Thrown into the steps when a request gets no response, for any reason but an invalid certificate."""
 
 
@@ -55,7 +55,7 @@ Steps = Generator[Get, Reply, T]
 
 
 def pull(url: str, checksum: str = "", known: Module | None = None) -> Steps[Module]:
-    """Pull the module at a URL; `checksum` is the digest that an image must have. Raises PullError.
+    """Pull the module at a URL; `checksum` is the digest that the file or image must have. Raises PullError.
 
     `known` is the result of an earlier pull, which is returned if an image still has its layer.
     """
@@ -67,6 +67,8 @@ def pull(url: str, checksum: str = "", known: Module | None = None) -> Steps[Mod
     except (ExchangeError, UnicodeError):
         raise PullError("it leads to an invalid URL") from None
     code = unpack_module(_body(reply))
+    if checksum and checksum not in (_hash(_body(reply)), _hash([code])):
+        raise PullError("the file's checksum differs from the plugin's sha256")
     return Module(_hash([code]), code)  # Not the archive's digest: as a layer, that could mean another file in it.
 
 

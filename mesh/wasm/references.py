@@ -48,3 +48,14 @@ def parse_image(url: str) -> Image | None:
     if registry in ("docker.io", _DOCKER_HUB):
         registry, repository = _DOCKER_HUB, repository if "/" in repository else f"library/{repository}"
     return Image(registry, repository, image[2] or LATEST, image[3] or "")
+
+
+class ModuleState(NamedTuple):
+    """A plugin's module if there is one, and why it is missing or may be outdated."""
+
+    module: Module | None = None
+    problem: str = ""
+    is_expected: bool = False
+    """Whether the first attempts to pull it are still going on."""
+    has_response: bool = False
+    """Whether the server has answered a failed pull, so that Envoy would fare no better."""

@@ -69,6 +69,8 @@ def observe_snapshot(handle: ProxySnapshotHandle, now: float) -> Observation:
             return Observation(standing, Delivery.STALLED, reason)
     if handle.waiting_since is not None:
         return _observe_wait(handle, now - handle.waiting_since)
+    if handle.snapshot is not None and handle.snapshot.awaits_modules:
+        return Observation(standing, Delivery.UNDER_WAY, "a plugin runs its earlier version until its module is pulled")
     return UP_TO_DATE if standing is Standing.SERVED else Observation(standing, Delivery.ACKNOWLEDGED)
 
 

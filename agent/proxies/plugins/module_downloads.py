@@ -9,7 +9,7 @@ from http_client.proxies import is_address
 from http_client.request import Tls, parse_url
 from http_client.response import ExchangeError
 from mesh.wasm.archives import CHUNK
-from mesh.wasm.errors import PullError
+from mesh.wasm.errors import PullError, Unreachable
 from mesh.wasm.pull import Get, NoResponse, Reply, pull
 from mesh.wasm.references import Module
 from rpc.contexts import trusting_context
@@ -86,9 +86,9 @@ class ModuleDownloads:
                 return Reply(response.head, [*chunks, bytes(buffer)], peer)
         except (ExchangeError, OSError, ValueError) as error:  # Their texts may quote the response.
             if str(error).startswith("x509:"):
-                raise PullError("the server's certificate is not valid for it, or not from a trusted CA") from None
+                raise Unreachable("the server's certificate is not valid for it, or not from a trusted CA") from None
             if str(error).startswith("dial tcp: lookup"):
-                raise PullError("the server's name is not found") from None
+                raise Unreachable("the server's name is not found") from None
             raise NoResponse("the server cannot be reached, or gives no complete HTTP response") from None
 
 

@@ -1,6 +1,7 @@
 """Keeps the WebAssembly modules of this agent's proxies in memory, and decides when to pull them."""
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -9,9 +10,9 @@ from agent.proxies.plugins.module_downloads import ModuleDownloads
 from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.change_counter import ChangeCounter
 from eventloop.tasks import Tasks
-from mesh.snapshot.dependencies import ModuleReply, ModuleState, PluginModule
-from mesh.wasm.errors import PullError
-from mesh.wasm.references import Module
+from mesh.snapshot.dependencies import ModuleReply, PluginModule
+from mesh.wasm.errors import PullError, Unreachable
+from mesh.wasm.references import Module, ModuleState
 from model.codec.wire import Wire
 from model.structs.base import Query
 
@@ -21,11 +22,13 @@ MAX_MODULES = 100
 """Maximum number of URLs whose modules are kept, and of pulls in progress."""
 MAX_BYTES = 256 << 20
 """Maximum size of all modules together."""
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 120.0
+FIRST_PAUSE, LONGEST_PAUSE = 1.0, 30.0
 """Seconds between failed pulls."""
+EXPECTED_ATTEMPTS = 4
+"""After this many failed pulls, a plugin's earlier version no longer runs in its place."""
 
 _Source = tuple[str, str]
-"""A URL, and the checksum that its image must have."""
+"""A URL, and the checksum that its file or image must have."""
 
 
 class ModuleFollower(ChangeCounter):
@@ -36,7 +39,7 @@ class ModuleFollower(ChangeCounter):
 
     def __init__(self, module: Module | None) -> None:
         super().__init__()
-        self.state = ModuleState(module, "" if module is not None else "is being pulled")
+        self.state = ModuleState(module) if module is not None else ModuleState(None, "is being pulled", True)
         self.users = 0
         self.tasks = Tasks(log)
 
@@ -90,7 +93,7 @@ class ModuleStore:
 
     async def _pull_until_done(self, dependency: PluginModule, follower: ModuleFollower) -> None:
         source, backoff = (dependency.url, dependency.checksum), Backoff(FIRST_PAUSE, LONGEST_PAUSE, UP_TO_HALF_LESS)
-        while True:
+        for attempt in itertools.count(1):
             while source in self._in_progress or len(self._in_progress) >= MAX_MODULES:
                 await self._ended.wait()
             self._in_progress.add(source)
@@ -105,7 +108,8 @@ class ModuleStore:
                 return
             except PullError as error:
                 module = follower.state.module or self._latest.get(source)
-                follower.update(ModuleState(module, f"cannot be pulled: {error}"))
+                is_expected, has_response = attempt < EXPECTED_ATTEMPTS, not isinstance(error, Unreachable)
+                follower.update(ModuleState(module, f"cannot be pulled: {error}", is_expected, has_response))
             finally:
                 self._in_progress.remove(source)
                 self._ended.advance()

@@ -94,7 +94,7 @@ def _read_wasm(wasm: Fields, plugin: Plugin) -> Plugin:
         raise wasm.refuse("sha256", problem)
     checksum = "" if url.startswith("file:") else checksum  # Istio verifies no files.
     plugin = msgspec.structs.replace(plugin, url=url, sha256=checksum)
-    if plugin.is_pulled:
+    if plugin.is_pulled and not plugin.is_remote:
         plugin = msgspec.structs.replace(plugin, pull_policy=read_choice(wasm, "imagePullPolicy", _PULL_POLICIES))
     if url.startswith(SCHEME):
         effect = "the plugin is skipped" if plugin.on_failure == "open" else "the plugin's calls are refused"

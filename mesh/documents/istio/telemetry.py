@@ -37,6 +37,7 @@ _LOG_TYPES = {
     "envoyOtelAls": telemetry.OPEN_TELEMETRY,
 }
 _TRACE_TYPES = {name: name for name in telemetry.TRACE_TYPES}
+_TRACE_CONTEXTS = {"USE_B3": False, "USE_B3_WITH_W3C_PROPAGATION": True}
 _PROMETHEUS = "prometheus"
 _BUILT_IN = {"envoy": "envoyFileAccessLog", _PROMETHEUS: _PROMETHEUS}
 """The types of the providers that need no definition."""
@@ -108,6 +109,7 @@ def _read_provider(kind: str, settings: Fields) -> Provider:
         host=settings.string("service").rpartition("/")[2],
         port=settings.integer("port") or 0,
         path=http.string("path", "/v1/traces") if http is not None else settings.string("path"),
+        trace_context=kind == telemetry.ZIPKIN and read_choice(settings, "traceContextOption", _TRACE_CONTEXTS),
         log_name=settings.string("logName"),
         max_tag_length=settings.integer("maxTagLength") or 0,
         text_format=lines.string("text"),

@@ -26,6 +26,7 @@ from operator import attrgetter, not_
 
 from mesh.envoy.delta.attempts import mark_attempt
 from mesh.envoy.delta.messages import Request, Response
+from mesh.envoy.delta.plugin_loads import PluginLoads
 from mesh.envoy.delta.revocations import Revocations, Substitute, no_substitute
 from mesh.envoy.delta.subscription import NO_NAMES, Subscription
 from mesh.envoy.resource import (
@@ -36,6 +37,7 @@ from mesh.envoy.resource import (
     ORDER,
     ROUTES,
     SECRET,
+    Layers,
     Resource,
     Resources,
     changed_names,
@@ -75,7 +77,7 @@ class DeltaStream:
     __slots__ = (
         *("_awaits_routes", "_calls_until_retry", "_count", "_is_idle", "_is_resuming", "_is_undecided", "_prefix"),
         *("_retry_interval", "_subscriptions", "_target", "_has_ever_rejected", "_revocations", "_has_reconnected"),
-        "_presented_filters",
+        *("_presented_filters", "_plugins"),
     )
 
     def __init__(self, prefix: str) -> None:
@@ -89,6 +91,8 @@ class DeltaStream:
         self._is_idle = self._has_ever_rejected = self._has_reconnected = False
         self._presented_filters: Mapping[str, str | None] = _NO_VERSIONS
         """After a reconnect, Envoy's versions of the filters that are not sent yet. It may have rejected others."""
+        self._plugins: PluginLoads | None = None
+        """None until it has had a plugin."""
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
         self._awaits_routes = False
@@ -102,6 +106,10 @@ class DeltaStream:
         return {
             kind: subscription.problem for kind, subscription in self._subscriptions.items() if subscription.problem
         }
+
+    def list_failed_plugins(self) -> Mapping[str, str]:
+        """Return the problems of the plugins that Envoy does not run, by the names of their filters."""
+        return self._plugins.list_failures() if self._plugins is not None else {}
 
     @property
     def cluster_names(self) -> Collection[str]:
@@ -231,6 +239,8 @@ class DeltaStream:
             if not state.is_active and self.has_rejections:  # A rejected resource may be the first to name these.
                 has_changed |= kind != ENDPOINTS and bool(changed_names(state.resources, resources))
             has_changed |= state.set_resources(resources) and kind != ENDPOINTS
+            if kind == FILTER:
+                self._set_plugins(resources)
         for revocations in self._revocations.values():
             if revocations:
                 revocations.handle_target()
@@ -241,6 +251,12 @@ class DeltaStream:
         if has_changed:
             self._retry_interval = _MIN_RETRY_CALLS
             self._resend_rejected()
+
+    def _set_plugins(self, filters: Mapping[str, Resource]) -> None:
+        own = filters.own if type(filters) is Layers else filters
+        if (plugins := [item for item in own.values() if item.failure]) or self._plugins is not None:
+            self._plugins = self._plugins or PluginLoads(self._subscriptions[FILTER])
+            self._plugins.set_plugins(plugins)
 
     def _outdated_endpoints(self, wanted: Mapping[str, Resource]) -> dict[str, Resource]:
         """Return the earlier endpoints of the clusters that Envoy has in another form than the target."""
@@ -288,12 +304,23 @@ class DeltaStream:
                 revocations.handle_ack(request.nonce, names, request.problem is not None)
             if request.problem is not None and self._target is not None:
                 _drop_obsolete_rejections(state)
+            if self._plugins is not None:
+                self._note_plugin_answer(self._plugins, request)
         if state.is_wildcard:
             return
         if request.unsubscribe:
             state.unsubscribe(request.unsubscribe)
         if request.subscribe and (request.unsubscribe or not is_first):
             state.subscribe(request.subscribe)
+
+    def _note_plugin_answer(self, plugins: PluginLoads, request: Request) -> None:
+        if request.kind == FILTER:
+            plugins.handle_ack(request.nonce, request.problem)
+        elif request.kind == LISTENER and request.problem is not None:
+            # A plugin's file may have gone. Only its own rejection tells which one has.
+            names = plugins.list_loaded_files()
+            self._presented_filters = {**self._presented_filters, **dict.fromkeys(names)}
+            self._subscriptions[FILTER].replace_versions(names, _UNKNOWN)
 
     def handle_idle(self) -> None:
         """Handle several seconds of silence from Envoy: continue as if it had acknowledged everything.
@@ -315,6 +342,8 @@ class DeltaStream:
 
     def retry(self) -> None:
         """Resend rejected resources with increasing backoff; call this every few seconds."""
+        if self._plugins is not None:
+            self._subscriptions[FILTER].replace_versions(self._plugins.list_rejected_files(), _UNKNOWN)
         self._calls_until_retry -= 1
         if self._calls_until_retry <= 0:
             self._retry_interval = min(2 * self._retry_interval, _MAX_RETRY_CALLS)
@@ -327,6 +356,8 @@ class DeltaStream:
         if self._is_resuming:
             self._is_resuming = self._lacks_endpoints(self._target)
         result: list[Response] = []
+        if self._plugins is not None and self._plugins.removals:
+            result += self._remove_rejected(self._plugins)
         for kind in _REVOCABLE_KINDS:
             revocations = self._revocations[kind]
             if revocations and not self._subscriptions[kind].pending_nonce and (name := revocations.find_due()):
@@ -345,6 +376,14 @@ class DeltaStream:
             result.append(self._respond(CLUSTER, (), unused))
         self._is_idle = False
         return result
+
+    def _remove_rejected(self, plugins: PluginLoads) -> Iterator[Response]:
+        """Make Envoy forget the plugins that it has rejected. They still count as sent, and as rejected."""
+        filters, listeners = self._subscriptions[FILTER], self._subscriptions[LISTENER]
+        while plugins.removals:
+            filters.note_response(nonce := self._next_nonce(), (), ())
+            yield Response(FILTER, (), (plugins.removals.pop(),), nonce)
+        listeners.replace_versions(listeners.rejected, _UNKNOWN)
 
     def _answer_requests(self, kinds: Iterable[str]) -> Iterator[Response]:
         for kind in kinds:
@@ -397,6 +436,8 @@ class DeltaStream:
         """Return whether no resource of a kind may be sent now."""
         if kind in _CLUSTER_USERS and self._clusters_pending():
             return True
+        if kind == LISTENER and self._plugins is not None and self._plugins.is_unsettled:
+            return True
         if kind == ROUTES:  # They may require tokens that the filter does not verify yet.
             filters = self._subscriptions[FILTER].resources
             return any(not filters[name].comes_last for name in self._outdated_names(FILTER))
@@ -448,6 +489,8 @@ class DeltaStream:
         self._subscriptions[kind].note_response(nonce, names, removed)
         if kind in self._revocations:  # Envoy ignores the removal of a route table.
             self._revocations[kind].note_response(nonce, names, removed if kind == LISTENER else ())
+        if kind == FILTER and self._plugins is not None:
+            self._plugins.note_response(nonce, resources)
         if kind == CLUSTER:
             # Envoy creates a changed cluster again, which waits for endpoints that it does not always request again.
             endpoints = self._subscriptions[ENDPOINTS]

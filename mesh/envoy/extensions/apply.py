@@ -30,7 +30,6 @@ from mesh.envoy.extensions import (
     otel_access_log,
     plugins,
     telemetry,
-    tracing,
 )
 from mesh.envoy.extensions.external_services import retry_policy
 from mesh.envoy.extensions.filters import (
@@ -201,7 +200,7 @@ def apply_combined(
     """Apply the extensions in `COMBINED` to a listener. Raises ValueError if it must not be used."""
     if extensions and (direction := _reporting_direction(part)):
         plugins.add_plugins(message, direction, extensions, release)
-        telemetry.add_telemetry(message, direction, extensions, not settings.hides_environment)
+        telemetry.add_telemetry(message, direction, extensions, not settings.hides_environment, release)
         metrics = tuple(extension for extension in extensions if extension.name == ISTIO_METRICS)
         if metrics and settings.workload is not None:
             istio_metrics.add_metrics(message, direction, settings.workload, metrics)
@@ -213,6 +212,8 @@ def apply_combined(
 
 def _reporting_direction(listener: Listener) -> str:
     """Like `_direction`, but a terminating gateway reports as a caller, as the other gateways do."""
+    if naming.is_detection(listener.name):
+        return "inbound"
     is_terminating = listener.direction == "inbound" and not naming.is_exposed_routes(listener.name)
     return _direction(listener) or ("outbound" if is_terminating else "")
 
@@ -261,8 +262,6 @@ def extension_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
             logging_arguments = decode_ignoring_unknown(AccessLogging, json.loads(extension.arguments))
             if logging_arguments.target.uri:
                 yield otel_access_log.collector_cluster(logging_arguments)
-        elif extension.name == TRACING:
-            yield tracing.collector_cluster(decode_ignoring_unknown(own.Tracing, json.loads(extension.arguments)))
 
 
 def _direction(part: Part) -> str:
@@ -420,11 +419,6 @@ def _apply_access_logging(message: Message, part: Part, arguments: AccessLogging
         otel_access_log.add_access_log(message, arguments, extension.cluster)
 
 
-def _apply_tracing(message: Message, part: Part, arguments: own.Tracing, extension: Extension) -> None:
-    if isinstance(part, Listener) and _direction(part):
-        tracing.add_tracing(message, arguments)
-
-
 def _apply_cors(message: Message, part: Part, arguments: own.Cors, extension: Extension) -> None:
     if isinstance(part, Listener) and _direction(part) == "inbound":
         add_cors_filter(message)
@@ -451,6 +445,5 @@ _EFFECTS: dict[type[Arguments], Effect] = {
     AccessLogging: _apply_access_logging,
     own.Fault: _inbound_effect(add_fault),
     own.RateLimit: _inbound_effect(add_rate_limit),
-    own.Tracing: _apply_tracing,
     own.Cors: _apply_cors,
 }

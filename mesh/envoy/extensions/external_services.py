@@ -8,6 +8,7 @@ from typing import Any
 from mesh.envoy.messages import Message, duration
 from mesh.extensions.authorization import GrpcService, HeaderPair, Target
 from mesh.extensions.base import RetryPolicy
+from mesh.extensions.telemetry import Provider
 from mesh.snapshot.parts import AppProtocol, ClientTls, Cluster, Endpoint
 from model.go.durations import SECOND
 
@@ -24,6 +25,16 @@ def remote_cluster(host: str, port: int, protocol: AppProtocol, has_tls: bool = 
     digest = hashlib.sha256(host.encode()).hexdigest()[:8]
     tls = ClientTls(host, mesh=False, system_roots=True) if has_tls else None
     return Cluster(f"{name}_{digest}", "", "strict-dns", (Endpoint(host, port),), protocol=protocol, tls=tls)
+
+
+def collector_cluster(provider: Provider) -> Cluster:
+    """Return the cluster of a collector of logs or spans."""
+    return remote_cluster(provider.host, provider.port, "grpc" if provider.uses_grpc else "http")
+
+
+def collector_service(provider: Provider) -> dict[str, Any]:
+    """Translate a collector that is called by gRPC."""
+    return {"envoy_grpc": {"cluster_name": collector_cluster(provider).name, "authority": provider.host}}
 
 
 def choose_cluster(target: Target, cluster: str, local: str) -> str:

@@ -4,13 +4,14 @@ A plugin's configuration is a resource of its own. Envoy rejects one whose code 
 that would keep the earlier listener in use, without the plugin. This way the filter refuses calls until it has loaded.
 
 A module that the agent has pulled is inside that resource. Envoy could download it from the agent instead, but that
-request has no token, may reach another server than the stream, and is not repeated once it has failed.
+request has no token, may reach another server than the stream, and is not repeated once it has failed. For the
+last reason, Envoy downloads a module from its origin only until the agent has it.
 """
 
 import functools
 import hashlib
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -32,8 +33,8 @@ from mesh.envoy.versions import Release, describe_requirement
 from mesh.extensions.base import BackOff, RetryPolicy
 from mesh.extensions.plugins import PHASES, Plugin
 from mesh.extensions.rules import PLUGIN
-from mesh.snapshot.parts import Cluster, Extension
-from mesh.wasm.references import Module
+from mesh.snapshot.parts import Cluster, Extension, Snapshot
+from mesh.wasm.references import Module, ModuleState
 from model.codec.protobuf import begin_field
 from model.go.durations import SECOND
 from model.go.weak_decode import decode_ignoring_unknown
@@ -61,6 +62,11 @@ def _plugins(extensions: Sequence[Extension]) -> list[tuple[str, Plugin]]:
     return sorted(effective, key=lambda pair: (PHASES.index(pair[1].phase), -pair[1].priority))
 
 
+def select_request_plugins(extensions: Sequence[Extension]) -> tuple[Extension, ...]:
+    """Return the plugins that read requests, not connections."""
+    return tuple(item for item in extensions if item.name == PLUGIN and _decode(item.arguments)[1].protocol == "http")
+
+
 def plugin_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
     """Yield the clusters from which modules are downloaded."""
     return (_store(plugin) for _, plugin in _plugins(extensions) if plugin.is_remote)
@@ -72,20 +78,28 @@ def _store(plugin: Plugin) -> Cluster:
     return remote_cluster(url.hostname or "", url.port or (443 if has_tls else 80), "http", has_tls)
 
 
-def plugin_resources(
-    extensions: Sequence[Extension], modules: Mapping[str, Module], release: Release
-) -> Iterator[Resource]:
-    """Yield the configurations of the plugins' filters; `modules` are those of the snapshot."""
-    pulled = {_decode(arguments)[0]: module for arguments, module in modules.items()}
+def plugin_resources(extensions: Sequence[Extension], snapshot: Snapshot, release: Release) -> Iterator[Resource]:
+    """Yield the configurations of the plugins' filters, with the modules of a snapshot."""
+    pulled = {_decode(arguments)[0]: module for arguments, module in snapshot.modules.items()}
+    missing = {_decode(arguments)[0]: state for arguments, state in snapshot.missing_modules.items()}
     for name, plugin in _plugins(extensions):
+        failure = f"{plugin.describe_failure()}: Envoy cannot load it"
         if name in pulled:
-            yield _encode_with_module(name, _config(plugin, release), pulled[name])
+            yield _encode_with_module(name, _config(plugin, release), pulled[name])._replace(failure=failure)
         elif plugin.is_pulled:
-            resource = encode_resource(name, extension_config(name, _substitute(plugin)))
-            yield resource._replace(comes_alone=True, is_placeholder=True)
+            yield _encode_placeholder(name, plugin, missing.get(name, ModuleState(problem="is missing")), release)
         elif plugin.url or plugin.lua:
             resource = encode_resource(name, extension_config(name, _config(plugin, release)))
-            yield resource._replace(comes_alone=True, comes_first=plugin.is_remote)
+            yield resource._replace(comes_alone=True, failure=failure)
+
+
+def _encode_placeholder(name: str, plugin: Plugin, state: ModuleState, release: Release) -> Resource:
+    """Encode what Envoy gets while the agent lacks a module: the order to download it, or else the `_substitute`."""
+    is_certain = state.has_response or not plugin.is_remote
+    failure = f"{plugin.describe_failure(is_certain)}: its module {state.problem}"
+    config = _config(plugin, release, downloads=True) if plugin.is_remote else _substitute(plugin)
+    resource = encode_resource(name, extension_config(name, config))
+    return resource._replace(comes_alone=True, comes_first=plugin.is_remote, is_placeholder=True, failure=failure)
 
 
 def _encode_with_module(name: str, config: Message, module: Module) -> Resource:
@@ -114,11 +128,11 @@ def _substitute(plugin: Plugin) -> Message:
     return rbac_pb2.RBAC(stat_prefix="plugin", rules=None if is_open else {})
 
 
-def _config(plugin: Plugin, release: Release) -> Message:
+def _config(plugin: Plugin, release: Release, downloads: bool = False) -> Message:
     if plugin.lua:
         return lua_pb2.Lua(default_source_code={"inline_string": plugin.lua})
     code: dict[str, Any] = {} if plugin.is_pulled else {"local": {"filename": plugin.url.removeprefix("file://")}}
-    if plugin.is_remote:
+    if downloads:
         uri = {"uri": plugin.url, "cluster": _store(plugin).name, "timeout": duration(30)}
         code = {"remote": {"http_uri": uri, "sha256": plugin.sha256, "retry_policy": retry_policy(_RETRIES)}}
     variables = {"key_values": plugin.environment or {}, "host_env_keys": plugin.host_environment or ()}

@@ -1,29 +1,27 @@
-"""The extension lictor/telemetry: access logs and traces."""
+"""The extensions lictor/telemetry and lictor/tracing: which access logs and traces a proxy has, and the logs."""
 
 import functools
 import json
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from envoy.config.accesslog.v3 import accesslog_pb2
-from envoy.config.trace.v3 import datadog_pb2, opentelemetry_pb2, zipkin_pb2
 from envoy.extensions.access_loggers.filters.cel.v3 import cel_pb2
 from envoy.extensions.access_loggers.grpc.v3 import als_pb2
 from envoy.extensions.access_loggers.open_telemetry.v3 import logs_service_pb2
 
-from mesh.envoy.extensions.external_services import remote_cluster
-from mesh.envoy.extensions.filters import change_http_managers, change_proxies, speaks_http
+from mesh.envoy.extensions.external_services import collector_cluster, collector_service
+from mesh.envoy.extensions.filters import change_proxies, speaks_http
+from mesh.envoy.extensions.tracing import add_tracing
 from mesh.envoy.logs import access_logs
-from mesh.envoy.messages import Message, duration, named_config
+from mesh.envoy.messages import Message, named_config
+from mesh.envoy.versions import Release
 from mesh.extensions import telemetry
 from mesh.extensions.base import DIRECTIONS
-from mesh.extensions.rules import TELEMETRY
-from mesh.extensions.telemetry import Log, Provider, SpanTag, Telemetry, merge_logs, merge_tracing
+from mesh.extensions.own import Tracing
+from mesh.extensions.rules import TELEMETRY, TRACING
+from mesh.extensions.telemetry import Log, Provider, Telemetry, TraceRule, merge_logs, merge_tracing
 from mesh.snapshot.parts import AccessLog, Cluster, Extension
 from model.go.weak_decode import decode_ignoring_unknown
-
-_NO_CONTEXT_PROPAGATION = bytes((13 << 3, 1))
-"""That field set to true; the generated modules lack it."""
 
 _DEFAULT_FORMAT = (
     '[%START_TIME%] "%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%" %RESPONSE_CODE% %RESPONSE_FLAGS% '
@@ -45,45 +43,37 @@ def _layers(extensions: Sequence[Extension]) -> list[Telemetry]:
     return sorted(layers, key=lambda layer: layer.precedence)
 
 
+def find_tracing(extensions: Sequence[Extension], direction: str) -> tuple[TraceRule, str] | None:
+    """Return the tracing of a direction, and the service's name in it. lictor/telemetry comes before lictor/tracing."""
+    layers = _layers(extensions)
+    if (rule := merge_tracing(layers, direction)) is not None:
+        return rule, layers[-1].service_name
+    for extension in reversed(extensions):  # That of a service follows the one for all.
+        if extension.name == TRACING:
+            arguments = decode_ignoring_unknown(Tracing, json.loads(extension.arguments))
+            return arguments.rule, arguments.service_name
+    return None
+
+
 def collector_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
     """Yield the clusters of the collectors in use; some may be repeated."""
     layers = _layers(extensions)
-    for direction in DIRECTIONS if layers else ():
+    for direction in DIRECTIONS if extensions else ():
         providers = [log.provider for log in merge_logs(layers, direction)]
-        if (tracing := merge_tracing(layers, direction)) is not None and tracing.provider is not None:
-            providers.append(tracing.provider)
-        yield from (_collector(provider) for provider in providers if provider.type != telemetry.FILE)
+        if (tracing := find_tracing(extensions, direction)) is not None and tracing[0].provider is not None:
+            providers.append(tracing[0].provider)
+        yield from (collector_cluster(provider) for provider in providers if provider.type != telemetry.FILE)
 
 
-def _collector(provider: Provider) -> Cluster:
-    return remote_cluster(provider.host, provider.port, "grpc" if provider.uses_grpc else "http")
-
-
-def _grpc_service(provider: Provider) -> dict[str, Any]:
-    return {"envoy_grpc": {"cluster_name": _collector(provider).name, "authority": provider.host}}
-
-
-def add_telemetry(listener: Message, direction: str, extensions: Sequence[Extension], has_environment: bool) -> None:
+def add_telemetry(
+    listener: Message, direction: str, extensions: Sequence[Extension], has_environment: bool, release: Release
+) -> None:
     """Add the logs and the tracing of a direction. Without `has_environment`, no tag shows Envoy's environment."""
-    layers = _layers(extensions)
-    if logs := merge_logs(layers, direction):
+    if logs := merge_logs(_layers(extensions), direction):
         by_protocol = {is_http: list(_log_messages(logs, is_http)) for is_http in (True, False)}
         change_proxies(listener, lambda proxy: proxy.access_log.extend(by_protocol[speaks_http(proxy)]))
-    if (rule := merge_tracing(layers, direction)) is None or rule.provider is None:
-        return
-    settings = {
-        "provider": _tracer(rule.provider, layers[-1].service_name),
-        "random_sampling": {"value": rule.percent},
-        "custom_tags": [{"tag": name, **_tag(tag, has_environment)} for name, tag in sorted((rule.tags or {}).items())],
-        "max_path_tag_length": {"value": rule.provider.max_tag_length or 256},
-    }
-
-    def set_tracing(manager: Message) -> None:
-        manager.tracing.CopyFrom(type(manager.tracing)(**settings))
-        if rule.no_propagation:
-            manager.tracing.MergeFromString(_NO_CONTEXT_PROPAGATION)
-
-    change_http_managers(listener, set_tracing)
+    if (tracing := find_tracing(extensions, direction)) is not None:
+        add_tracing(listener, *tracing, has_environment, release)
 
 
 def _log_messages(logs: Sequence[Log], is_http: bool) -> Iterator[Message]:
@@ -108,7 +98,7 @@ def _collector_log(provider: Provider) -> Message:
     common = {
         "log_name": provider.log_name or provider.type,
         "transport_api_version": "V3",
-        "grpc_service": _grpc_service(provider),
+        "grpc_service": collector_service(provider),
     }
     if provider.type == telemetry.ENVOY_HTTP:
         name, config = "http_grpc", als_pb2.HttpGrpcAccessLogConfig(common_config=common)
@@ -122,32 +112,3 @@ def _collector_log(provider: Provider) -> Message:
             common_config=common, body=body, attributes={"values": values}
         )
     return accesslog_pb2.AccessLog(**named_config(f"envoy.access_loggers.{name}", config))
-
-
-def _tracer(provider: Provider, service: str) -> dict[str, Any]:
-    cluster = _collector(provider).name
-    if provider.type == telemetry.DATADOG:
-        config = datadog_pb2.DatadogConfig(collector_cluster=cluster, service_name=service)
-    elif provider.type == telemetry.ZIPKIN:
-        config = zipkin_pb2.ZipkinConfig(
-            collector_cluster=cluster,
-            collector_hostname=provider.host,
-            collector_endpoint=provider.path or "/api/v2/spans",
-            collector_endpoint_version="HTTP_JSON",
-            trace_id_128bit=True,
-            shared_span_context={"value": False},
-        )
-    elif provider.uses_grpc:
-        config = opentelemetry_pb2.OpenTelemetryConfig(service_name=service, grpc_service=_grpc_service(provider))
-    else:
-        uri = {"uri": f"http://{provider.host}/{provider.path.lstrip('/')}", "cluster": cluster, "timeout": duration(5)}
-        config = opentelemetry_pb2.OpenTelemetryConfig(service_name=service, http_service={"http_uri": uri})
-    return named_config(f"envoy.tracers.{provider.type}", config)
-
-
-def _tag(tag: SpanTag, has_environment: bool) -> dict[str, Any]:
-    if tag.header:
-        return {"request_header": {"name": tag.header, "default_value": tag.value}}
-    if tag.environment and has_environment:
-        return {"environment": {"name": tag.environment, "default_value": tag.value}}
-    return {"literal": {"value": tag.value or "-"}}

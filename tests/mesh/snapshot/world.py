@@ -15,11 +15,12 @@ from mesh.snapshot.calls import sections
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls
 from mesh.snapshot.calls.transparent import CallsComposition, compose_calls
 from mesh.snapshot.compose import compose
-from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, ModuleState, PluginModule, Roots
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule, Roots
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, RouteTable, Snapshot, TrustBundle
 from mesh.snapshot.peer_paths import PathHistory
 from mesh.snapshot.proxy_agents import Agents, AgentsOfNodes
+from mesh.wasm.references import ModuleState
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
 from model.scoped_ids import ScopedID

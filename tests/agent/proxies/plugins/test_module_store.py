@@ -7,9 +7,9 @@ import pytest
 
 from agent.proxies.plugins import module_store
 from agent.proxies.plugins.module_store import ModuleStore
-from mesh.snapshot.dependencies import ModuleState, PluginModule
+from mesh.snapshot.dependencies import PluginModule
 from mesh.wasm.errors import PullError
-from mesh.wasm.references import Module
+from mesh.wasm.references import Module, ModuleState
 from model.structs.catalog_rpc import DCSpecificRequest
 from tests.support.waiting import until_async
 

@@ -14,8 +14,8 @@ from mesh.envoy.resource import FILTER, LISTENER, Resources
 from mesh.envoy.shared_envoy import HostResources, rename_resources
 from mesh.envoy.translate import translate_snapshot
 from mesh.proxy_code import UNPRIVILEGED, code_of_entry
-from mesh.snapshot.dependencies import ModuleState, PluginModule
-from mesh.wasm.references import Module
+from mesh.snapshot.dependencies import PluginModule
+from mesh.wasm.references import Module, ModuleState
 from model.structs.catalog import EnvoyExtension
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 from tests.mesh.snapshot.world import World
