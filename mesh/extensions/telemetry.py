@@ -28,7 +28,7 @@ class Provider(Wire, frozen=True):
     """Where lines or spans go: a file at `path`, by default standard output, or a collector at `host` and `port`.
 
     A collector of spans has its URL's `path`; without one, OpenTelemetry uses gRPC. `text_format` and `fields` have the
-    variables of Envoy's access logs. With `trace_context`, Zipkin's tracer reads and sets `traceparent`, too.
+    variables of Envoy's access logs. With `trace_context`, Zipkin's tracer reads and sets the W3C's header, too.
     """
 
     fields: dict[str, str] | None = None

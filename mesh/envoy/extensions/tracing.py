@@ -30,7 +30,7 @@ _MILLION = 1_000_000
 
 def name_cluster(message: Message, cluster: Cluster) -> None:
     """Record the service of a cluster, which names the spans of the calls to it."""
-    if cluster.service:
+    if cluster.service and not cluster.name.startswith(naming.LOCAL_CLUSTER):
         name = f"{cluster.service}.{cluster.namespace}" if cluster.namespace else cluster.service
         message.metadata.filter_metadata[_METADATA][_SERVICE] = name
 

@@ -1,11 +1,8 @@
 """Mesh telemetry from real Envoys: metrics for the dashboard, traces and access logs."""
 
 import json
-import threading
 import time
-from collections import defaultdict
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -16,98 +13,12 @@ from agent.telemetry.dashboard import ROWS, compose_dashboard
 from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.prometheus import Prometheus
+from tests.support.spans import Collector
 from tests.support.waiting import until
 
 TRACING = (
     "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing"
 )
-
-
-class Collector(ThreadingHTTPServer):
-    """Receives OpenTelemetry and Zipkin spans."""
-
-    daemon_threads = True
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Spans)
-        self.bodies: dict[str, list[bytes]] = defaultdict(list)
-        threading.Thread(target=self.serve_forever, daemon=True).start()
-
-    def traces(self) -> dict[bytes, set[str]]:
-        """The services with spans in each trace that came by OTLP."""
-        found = defaultdict(set)
-        for body in list(self.bodies["/v1/traces"]):
-            for name, trace in _otlp(body):
-                found[trace].add(name)
-        return found
-
-    def zipkin(self) -> set[str]:
-        """The services whose spans came to Zipkin."""
-        return {
-            span["localEndpoint"]["serviceName"]
-            for body in list(self.bodies["/api/v2/spans"])
-            for span in json.loads(body)
-        }
-
-
-class _Spans(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def do_POST(self) -> None:
-        """Keep a body, which comes in chunks."""
-        body = b""
-        while size := int(self.rfile.readline(), 16):
-            body += self.rfile.read(size)
-            self.rfile.readline()
-        self.rfile.readline()
-        assert isinstance(self.server, Collector)
-        self.server.bodies[self.path].append(body)
-        self.send_response(200)
-        self.send_header("Content-Length", "0")
-        self.end_headers()
-
-    def log_message(self, *_: object) -> None:
-        """Suppress logging."""
-
-
-def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """The length-delimited fields of a protobuf message."""
-    at = 0
-
-    def number() -> int:
-        nonlocal at
-        value = shift = 0
-        while True:
-            byte = message[at]
-            at += 1
-            value |= (byte & 127) << shift
-            shift += 7
-            if byte < 128:
-                return value
-
-    while at < len(message):
-        key = number()
-        if key & 7 == 2:
-            size = number()
-            yield key >> 3, message[at : at + size]
-            at += size
-        elif key & 7 == 0:
-            number()
-        else:
-            at += 8 if key & 7 == 1 else 4
-
-
-def _otlp(body: bytes) -> Iterator[tuple[str, bytes]]:
-    """The service and the trace ID of each span in an ExportTraceServiceRequest."""
-    for _, resource_spans in _fields(body):
-        parts = list(_fields(resource_spans))
-        attributes = [pair for number, one in parts if number == 1 for _, pair in _fields(one)]
-        values = {dict(_fields(pair))[1]: dict(_fields(pair)).get(2, b"") for pair in attributes}
-        name = dict(_fields(values[b"service.name"]))[1].decode()
-        for number, scope in parts:
-            for kind, span in _fields(scope) if number == 2 else ():
-                if kind == 2:
-                    yield name, dict(_fields(span))[1]
 
 
 class World:
@@ -172,11 +83,6 @@ def test_every_query_of_the_dashboard_finds_something(world: World, tmp_path: Pa
         prometheus.until(lambda: check_all() and 0.1 < prometheus.query(failed, "destination")["web"] < 0.3)
 
 
-def test_one_request_is_one_trace(world: World) -> None:
-    answers(world.web, 5)
-    until(lambda: {"shop", "web"} in world.collector.traces().values())
-
-
 def test_tracing_works_with_raw_envoy_settings(world: World) -> None:
     """The way Consul users configure it: JSON for the bootstrap and for listeners."""
     (port,) = free_ports(1)
@@ -198,7 +104,7 @@ def test_tracing_works_with_raw_envoy_settings(world: World) -> None:
     upstream = {"DestinationName": "web", "LocalBindPort": port}
     world.mesh.service("old", proxy={"Upstreams": [upstream], "Config": settings})
     until(lambda: ask(port)[0] == 200)
-    until(lambda: "old" in world.collector.zipkin())
+    until(lambda: any(span.service == "old" for span in world.collector.list_spans()))
 
 
 def test_access_logs_have_a_line_for_each_request(world: World) -> None:

@@ -151,6 +151,20 @@ async def test_a_recognized_request_and_its_last_response_pass_unchanged(stand):
     assert "http.detected.downstream_rq_2xx: 1" in stand.stats("web-sidecar-proxy", "detected")
 
 
+async def test_a_plugin_sees_the_requests_that_are_recognized(stand):
+    script = 'function envoy_on_request(request) request:respond({[":status"] = "418"}, "") end'
+    program, plugin = Program(), {"Name": "lictor/plugin", "Arguments": {"Lua": script}}
+    config = {"pod_address": {"undeclared_ports": [program.port]}}
+    port = await stand.add("web", program, Config=config, EnvoyExtensions=[plugin])
+    context, data = (
+        await make_context(stand, ssl.PROTOCOL_TLS_CLIENT),
+        b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n",
+    )
+    assert b" 418 " in await stand.until(lambda: exchange(context, port, "web", data), bool) and not program.requests
+    (problem,) = (await stand.compose(stand.proxies["web-sidecar-proxy"])).problems
+    assert "misses the requests to web that are not recognized" in problem
+
+
 async def test_the_tables_lead_each_of_many_addresses_to_the_chain_of_its_service(stand):
     """The listener is reached at every address of the loopback network, and each chain leads to another program."""
     await stand.add("client")
