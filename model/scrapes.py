@@ -12,8 +12,9 @@ METRICS_AGENT = "lictor/metrics"
 It is not a resource of its own, because Consul and older agents reject a policy with one that they do not know.
 """
 AGENT_PATH, TRAFFIC_PATH, TARGETS_PATH = "/metrics", "/traffic", "/targets"
+ENVOYS_PATH, HOST_TARGETS_PATH, POD_TARGETS_PATH = "/envoys", "/targets/envoys", "/targets/pods"
 """The paths of the metrics port."""
-AGENT_JOB, TRAFFIC_JOB = "lictor", "lictor-traffic"
+AGENT_JOB, TRAFFIC_JOB, ENVOY_JOB = "lictor", "lictor-traffic", "lictor-envoys"
 """The values of the label `job`."""
 
 

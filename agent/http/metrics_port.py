@@ -1,4 +1,4 @@
-"""The port for Prometheus (`ports.metrics`). It is open to the network, so it offers three reads and nothing else."""
+"""The port for Prometheus (`ports.metrics`). It is open to the network, so it offers a few reads and nothing else."""
 
 from collections.abc import Awaitable
 
@@ -11,7 +11,7 @@ from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Resp
 from agent.http.transport.handover import create_fallback
 from agent.http.transport.listeners import Listening
 from model.acl.authorizer import ANONYMOUS_SECRET
-from model.scrapes import AGENT_PATH, TARGETS_PATH, TRAFFIC_PATH
+from model.scrapes import AGENT_PATH, ENVOYS_PATH, HOST_TARGETS_PATH, POD_TARGETS_PATH, TARGETS_PATH, TRAFFIC_PATH
 
 MAX_HEAD = 16 << 10
 MAX_CONNECTIONS_PER_CLIENT = 16
@@ -19,6 +19,9 @@ _API_TARGETS = {
     AGENT_PATH: "/v1/agent/metrics/prometheus",
     TARGETS_PATH: "/v1/agent/metrics/targets",
     TRAFFIC_PATH: "/v1/traffic/metrics?ns=*",
+    ENVOYS_PATH: "/v1/agent/metrics/envoys",
+    HOST_TARGETS_PATH: "/v1/agent/metrics/targets?of=envoys",
+    POD_TARGETS_PATH: "/v1/agent/metrics/targets?of=pods",
 }
 _NOT_FOUND = f"This port serves only GET {', '.join(_API_TARGETS)}\n".encode()
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from agent.proxies.envoy_binary import ENVOY_SUPPORT_MISSING, advise_installation
 from agent.proxies.envoy_links import EnvoyLinks
+from agent.proxies.monitoring.envoy_metrics import EnvoyAddresses
 from agent.proxies.monitoring.subjects import DataPlane, PlaneKind, identify_client
 from agent.proxies.snapshot_sources import HostSidecarsSource, ServedProxy, SingleProxySource, SnapshotSource
 from agent.proxies.states import Access
@@ -27,7 +28,14 @@ from eventloop.memory import weakly
 from eventloop.tasks import Tasks
 from mesh import naming
 from mesh.envoy.bootstrap import traffic_sink
-from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, POD, WHOLE_HOST, parse_admin_address
+from mesh.envoy.bootstrap.config import (
+    ADMIN_ADDRESS,
+    ADMIN_PORT,
+    METRICS_LISTENER,
+    POD,
+    WHOLE_HOST,
+    parse_admin_address,
+)
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
 from mesh.envoy.resource import FILTER, LISTENER, ORDER, SECRET, Resources
@@ -76,7 +84,7 @@ class DeltaXdsStream:
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
         *("__weakref__", "_is_host", "_access", "history", "node", "_client", "_links", "_denial_timer"),
-        *("answers", "_has_secrets", "_closed"),
+        *("answers", "_has_secrets", "_closed", "addresses"),
     )
 
     def __init__(self, xds_server: "XdsServer", call: Call) -> None:
@@ -115,6 +123,8 @@ class DeltaXdsStream:
         self._closed: Set[str] | None = _NO_NAMES
         """The listeners that its last target leaves out on the monitor's word; None after a namespace's removal."""
         self._denial_timer: asyncio.TimerHandle | None = None
+        self.addresses: EnvoyAddresses | None = None
+        """Where its metrics are, once it is accepted."""
         self.answers = 0
         """How many responses Envoy has acknowledged or rejected."""
 
@@ -227,7 +237,7 @@ class DeltaXdsStream:
             plane = _describe_plane(node, is_shared, counts_traffic)
             self._translator = Translator(weakly(self._on_change), number, is_shared, plane.admin, counts_traffic)
             self._links = EnvoyLinks(self._xds_server.monitor, self, plane)
-            self._source = source
+            self._source, self.addresses = source, _read_addresses(node, self._label, self.host)
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self._label, self._call.client)
             del self._unread[0]
@@ -634,6 +644,12 @@ async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
 def _describe_plane(node: Node, is_shared: bool, counts_traffic: bool) -> DataPlane:
     admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
     return DataPlane(PlaneKind.ENVOY, format_version(node.user_agent_build_version), is_shared, admin, counts_traffic)
+
+
+def _read_addresses(node: Node, label: str, host: str) -> EnvoyAddresses:
+    fields = node.metadata.fields
+    admin = parse_admin_address(f"localhost:{fields[ADMIN_PORT].string_value}")
+    return EnvoyAddresses(node.id, label, host.strip("[]"), admin.port, fields[METRICS_LISTENER].string_value[:256])
 
 
 def _except(names: Set[str], is_undecided: Callable[[str], bool]) -> Callable[[str], bool]:

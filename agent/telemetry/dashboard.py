@@ -1,7 +1,7 @@
 """A Grafana dashboard of the mesh and its servers, generated from a table of panels.
 
-It uses the traffic series and the agents' metrics; only its last row needs those of the Envoys themselves. A test runs
-every query against a real Prometheus.
+It uses the traffic series and the agents' metrics; only its last row needs those of the Envoys themselves. A test
+compares every query in a real Prometheus with a cluster whose true figures it knows.
 """
 
 from collections.abc import Iterator
@@ -39,9 +39,13 @@ def _matcher(label: str) -> str:
     return f'{label}=~"$service"'
 
 
+_OF_SERVICES = f'{_matcher(CALLED_SERVICE)},{CALLED_SERVICE}!=""'
+"""Selects the clusters of called services, and not those of a proxy's own program or agent."""
+
+
 def _call_rate(metric: str, legend: str = "%s", *conditions: str) -> Query:
     """Return the rate of a counter of calls, per called service."""
-    rate = _rate(f"envoy_cluster_{metric}", _matcher(CALLED_SERVICE), *conditions)
+    rate = _rate(f"envoy_cluster_{metric}", _OF_SERVICES, *conditions)
     return f"sum by ({CALLED_SERVICE}) ({rate})", legend.replace("%s", f"{{{{{CALLED_SERVICE}}}}}")
 
 
@@ -80,10 +84,16 @@ def _agent_gauge(name: str, legend: str, aggregation: str = "max") -> Query:
 
 
 def _leader_gauge(name: str, legend: str) -> Query:
-    """Return the leader's total of a gauge over all namespaces; a follower's values may be outdated."""
-    gauge, _ = _agent_gauge(name, legend, "max without ()")  # A gauge may have two names.
+    """Return each leader's total of a gauge over all namespaces; a follower's values may be outdated."""
+    gauge, _ = _agent_gauge(name, legend, "max by (dc, instance, namespace)")  # A gauge may have two names.
     is_leader, _ = _agent_gauge("server.isLeader", legend, "max by (dc, instance)")
-    return f"max (sum without (namespace, partition) ({gauge}) and on (dc, instance) {is_leader} == 1)", legend
+    return f"max by (dc) (sum by (dc, instance) ({gauge}) and {is_leader} == 1)", f"{legend} {{{{dc}}}}"
+
+
+def _resident_memory() -> Query:
+    """Return the memory of the agents' processes; other programs have a series of the same name."""
+    is_agent, _ = _agent_gauge("runtime.sys_bytes", "", "max by (job, instance)")
+    return f"max by (instance) (process_resident_memory_bytes and on (job, instance) {is_agent})", "{{instance}}"
 
 
 def _mean_duration(name: str, by: str, legend: str) -> Query:
@@ -131,7 +141,11 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
     ),
     "Servers": (
-        Panel("Leaders", (_agent_gauge("server.isLeader", "leaders", "sum"),), description="One in every datacenter."),
+        Panel(
+            "Leaders",
+            (_agent_gauge("server.isLeader", "{{dc}}", "sum by (dc)"),),
+            description="One in every datacenter.",
+        ),
         Panel("Failure tolerance", (_leader_gauge("autopilot.failure_tolerance", "servers that may fail"),)),
         Panel("Members", (_leader_gauge("members.servers", "servers"), _leader_gauge("members.clients", "clients"))),
         Panel(
@@ -152,11 +166,11 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Their mean duration.",
         ),
         Panel("Blocking queries", (_agent_gauge("rpc.queries_blocking", "{{instance}}", "sum by (instance)"),)),
-        Panel("Memory of agents", (_agent_gauge("runtime.sys_bytes", "{{instance}}", "sum by (instance)"),), "bytes"),
+        Panel("Memory of agents", (_resident_memory(),), "bytes", "What their main processes have in RAM."),
         Panel("Time until the mesh's root expires", (_agent_gauge("mesh.active-root-ca.expiry", "root", "min"),), "s"),
         Panel("Free disk", (_agent_gauge("host.disk.available", "{{instance}}", "min by (instance)"),), "bytes"),
     ),
-    "Envoys, if Prometheus also scrapes them": (
+    "Envoys": (
         Panel(
             "Retries and overflows",
             (
@@ -165,12 +179,10 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             ),
             "reqps",
         ),
-        Panel(
-            "Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_matcher(CALLED_SERVICE)}}})", _CALL),)
-        ),
+        Panel("Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_OF_SERVICES}}})", _CALL),)),
         Panel(
             "Ejected instances",
-            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_matcher(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
+            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_OF_SERVICES}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
             description="Instances that are temporarily ejected because calls to them failed.",
         ),
         Panel("Proxies", (_proxy_metric("server_live"),)),
@@ -186,7 +198,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
                 _proxy_metric("cluster_manager_cds_update_rejected", "%s clusters"),
                 _proxy_metric("listener_manager_lds_update_rejected", "%s listeners"),
             ),
-            description="lictor explain shows the reason.",
+            description="Rejections since the Envoys have started. lictor connect status shows those that last.",
         ),
         Panel(
             "Days until certificates expire",

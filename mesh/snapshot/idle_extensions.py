@@ -8,7 +8,7 @@ from mesh.extensions.own import Tracing
 from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import PLUGIN, TRACING
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import HttpProxy
+from mesh.snapshot.parts import HttpProxy, TcpProxy
 from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY
 
@@ -18,11 +18,12 @@ def report_idle_extensions(draft: Draft) -> None:
     if not draft.extensions or draft.service.kind != CONNECT_PROXY or not draft.registration.reads_http:
         return
     service = draft.service.proxy.destination_service_name
-    inbound = (chain for listener in draft.listeners if listener.direction == "inbound" for chain in listener.chains)
-    if any(naming.is_detection(listener.name) for listener in draft.listeners):
+    inbound = [chain.proxy for item in draft.listeners if item.direction == "inbound" for chain in item.chains]
+    shares = (share for proxy in inbound if isinstance(proxy, TcpProxy) for share in proxy.clusters)
+    if any(naming.is_detection(share.cluster) for share in shares):
         for subject in _list_request_readers(draft, (PLUGIN,)):
             draft.add_problem(f"{subject} misses the requests to {service} that are not recognized: declare its ports")
-    elif not draft.settings.protocol and not any(isinstance(chain.proxy, HttpProxy) for chain in inbound):
+    elif not draft.settings.protocol and not any(isinstance(proxy, HttpProxy) for proxy in inbound):
         for subject in _list_request_readers(draft, (PLUGIN, TRACING)):
             draft.add_problem(f'{subject} sees no request to {service}, which has no protocol: set "http" or "tcp"')
     for extension in draft.service.proxy.envoy_extensions or ():

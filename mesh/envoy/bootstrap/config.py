@@ -33,6 +33,8 @@ ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 SIDECAR_FOR = "sidecar_for"
 """The key in `node.metadata` with the ID of a sidecar's service, by which commands find its Envoy."""
+ADMIN_PORT, METRICS_LISTENER = "lictor_admin_port", "lictor_metrics"
+"""The keys in `node.metadata` by which an agent finds the metrics; see `agent.proxies.monitoring.envoy_metrics`."""
 KEEPALIVE = {"interval": "13s", "interval_jitter": {"value": 15}, "timeout": "12s"}
 """Envoy's pings: it leaves a silent agent after 27 seconds at most. Each costs the agent CPU time."""
 _AVOID_SILENT_AGENTS = {
@@ -262,6 +264,8 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         metadata[POD] = bootstrap.pod
     if bootstrap.sidecar_for and not bootstrap.for_others:
         metadata[SIDECAR_FOR] = bootstrap.sidecar_for
+    if not bootstrap.for_others:
+        metadata |= _announce_metrics(bootstrap)
     if bootstrap.whole_host:
         metadata[WHOLE_HOST] = "true"
     if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:
@@ -381,6 +385,13 @@ def _agent_cluster(options: Bootstrap) -> dict[str, Any]:
     tls = {"@type": f"{_TYPE}extensions.transport_sockets.tls.v3.UpstreamTlsContext", "common_tls_context": context}
     socket = {"name": "tls", "typed_config": tls}
     return _cluster(AGENT_CLUSTER, options.agent, "1s", options.more_agents, transport_socket=socket, **fields)
+
+
+def _announce_metrics(options: Bootstrap) -> dict[str, str]:
+    metadata, key = {ADMIN_PORT: str(options.admin.port)}, "envoy_prometheus_bind_addr"
+    if options.settings.get(key) and options.metrics_tls is None:
+        metadata[METRICS_LISTENER] = f"{bind_address(key, str(options.settings[key])).port}{options.metrics_path}"
+    return metadata
 
 
 def _metrics_listeners(options: Bootstrap) -> list[dict[str, Any]]:

@@ -1,18 +1,14 @@
 """Mesh telemetry from real Envoys: metrics for the dashboard, traces and access logs."""
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
-from agent.telemetry.dashboard import ROWS, compose_dashboard
-from tests.support.mesh import Mesh, Service, answers, ask
+from tests.support.mesh import Mesh, Service, ask
 from tests.support.process import Agent, dev_agent, free_ports
-from tests.support.prometheus import Prometheus
 from tests.support.spans import Collector
 from tests.support.waiting import until
 
@@ -59,28 +55,9 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         yield World(agent, mesh, folder)
 
 
-def test_every_query_of_the_dashboard_finds_something(world: World, tmp_path: Path) -> None:
-    configuration = yaml.safe_load(world.agent.cli("dashboard", "-prometheus").stdout)
-    envoys = [f"127.0.0.1:{world.mesh.admin['web']}", f"127.0.0.1:{world.mesh.admin['db']}"]
-    configuration["scrape_configs"] += [
-        {"job_name": "own", "static_configs": [{"targets": [f"127.0.0.1:{world.scraped}"]}]},
-        {"job_name": "admin", "metrics_path": "/stats/prometheus", "static_configs": [{"targets": envoys}]},
-    ]
-    queries = [one["expr"] for panel in compose_dashboard()["panels"] for one in panel.get("targets", ())]
-    queries = [query for query in queries if "host_disk" not in query]  # A dev agent has no data directory.
-
-    def check_all() -> bool:
-        answers(world.web, 4)
-        answers(world.web, 1, "/broken")
-        answers(world.db, 1)
-        world.agent.json("PUT", f"/v1/kv/{time.time()}")
-        assert not [query for query in queries if not prometheus.query(query)]
-        return True
-
-    with Prometheus(tmp_path, json.dumps(configuration), port=free_ports(1)[0]) as prometheus:
-        prometheus.until(check_all)
-        (failed,) = (panel.queries[0][0] for panel in ROWS["Calls"] if panel.title == "Failed calls")
-        prometheus.until(lambda: check_all() and 0.1 < prometheus.query(failed, "destination")["web"] < 0.3)
+def test_an_envoy_offers_its_metrics_at_the_address_of_its_setting(world: World) -> None:
+    status, text = ask(world.scraped, "/metrics")
+    assert status == 200 and 'envoy_server_live{local_cluster="shop"' in text
 
 
 def test_tracing_works_with_raw_envoy_settings(world: World) -> None:

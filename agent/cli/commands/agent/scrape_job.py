@@ -10,7 +10,15 @@ from http_client.api.blocking import ApiClient
 from http_client.api.protocol import ApiError
 from model.go.errors import format_address
 from model.membership import ALL_SEGMENTS
-from model.scrapes import METRICS_AGENT, METRICS_PORT, METRICS_PORT_TAG, TARGETS_PATH, read_metrics_port
+from model.scrapes import (
+    HOST_TARGETS_PATH,
+    METRICS_AGENT,
+    METRICS_PORT,
+    METRICS_PORT_TAG,
+    POD_TARGETS_PATH,
+    TARGETS_PATH,
+    read_metrics_port,
+)
 
 POLICY = "lictor-metrics"
 MAX_NAMED = 10
@@ -35,19 +43,26 @@ def compose_configuration(api: ApiClient) -> dict[str, Any]:
             f"agent (servers one at a time):\n  ports {{ metrics = {METRICS_PORT} }}",
             file=sys.stderr,
         )
-    addresses = (format_address(item["Addr"], read_metrics_port(item["Tags"])) for item in servers)
+    addresses = sorted(format_address(item["Addr"], read_metrics_port(item["Tags"])) for item in servers)
 
     def authorize() -> dict[str, Any]:
         # Older versions of Prometheus have no default for `type` in a discovery.
         return {"authorization": {"type": "Bearer", "credentials": secret}} if secret else {}
 
-    job = {
-        "job_name": f"lictor-{servers[0]['Tags']['dc']}",
-        "scrape_interval": "15s",
-        **authorize(),
-        "http_sd_configs": [{"url": f"http://{item}{TARGETS_PATH}", **authorize()} for item in sorted(addresses)],
-    }
-    return {"rule_files": ["lictor-alerts*.yml"], "scrape_configs": [job]}
+    def compose_job(suffix: str, path: str, sends_token: bool = True) -> dict[str, Any]:
+        return {
+            "job_name": f"lictor-{servers[0]['Tags']['dc']}{suffix}",
+            "scrape_interval": "15s",
+            **(authorize() if sends_token else {}),
+            "http_sd_configs": [{"url": f"http://{item}{path}", **authorize()} for item in addresses],
+        }
+
+    jobs = [
+        compose_job("", TARGETS_PATH),
+        compose_job("-envoys", HOST_TARGETS_PATH),
+        compose_job("-pods", POD_TARGETS_PATH, sends_token=False),  # A Pod's program could read it.
+    ]
+    return {"rule_files": ["lictor-alerts*.yml"], "scrape_configs": jobs}
 
 
 def _obtain_token(api: ApiClient) -> str:

@@ -15,6 +15,7 @@ from agent.cli.commands import COMMANDS
 from agent.cli.commands.connect.envoy_admin import (
     choose_port,
     format_admin,
+    is_listening,
     list_envoys,
     parse_admin_bind,
     reserve_address,
@@ -122,6 +123,7 @@ def _run_envoy(flags: Flags) -> NoReturn:
     if find_token_source(flags, use) is not None:
         settings = with_renewal(settings, ["connect", "envoy", *flags.words], use)
     bootstrap = json.dumps(compose_bootstrap(settings), indent=2)
+    _warn_of_shared_ports(settings)
     if not _has_option(words, _HOT_RESTART_OPTIONS):
         words += restart_options(label, settings.admin)
     words += drain_options(words) + flush_options(settings, words)
@@ -132,6 +134,18 @@ def _run_envoy(flags: Flags) -> NoReturn:
         print(f"Envoy's admin interface is at {format_admin(settings.admin)}.", file=sys.stderr)
     sys.stdout.flush()
     exec_envoy(binary, bootstrap, words, parent_command(words))
+
+
+def _warn_of_shared_ports(settings: Bootstrap) -> None:
+    """Warn of a setting's address at which another Envoy listens: the kernel would let the two share its requests."""
+    for key in ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr", "envoy_ready_bind_addr"):
+        text = str(settings.settings.get(key) or "")
+        if text and is_listening(bind_address(key, text)) and not is_listening(settings.admin):  # Or it takes over.
+            print(
+                f"Warning: another process listens at {text}, which {key} names. If that is an Envoy, each request "
+                f"goes to one of the two: give each proxy of this host a port of its own, in its Proxy.Config.",
+                file=sys.stderr,
+            )
 
 
 def with_traffic_key(settings: Bootstrap) -> Bootstrap:

@@ -3,6 +3,7 @@
 Envoys are asked directly, so this works while the agent is down.
 """
 
+import errno
 import json
 import os
 import socket
@@ -40,6 +41,17 @@ def choose_port(admin: Address) -> Address:
 def format_admin(admin: Address) -> str:
     """Return the `host:port` at which this host reaches an admin interface."""
     return format_address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(admin.host, admin.host), admin.port)
+
+
+def is_listening(address: Address) -> bool:
+    """Return whether a process of this host listens at an address, or at one that overlaps it."""
+    with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            listener.bind(address)
+        except OSError as error:
+            return error.errno == errno.EADDRINUSE
+    return False
 
 
 def reserve_address() -> Address:

@@ -16,7 +16,9 @@ from msgspec.structs import replace
 from mesh.envoy.translate import translate_snapshot
 from mesh.requests import WeightedCluster
 from mesh.snapshot.dependencies import Identity
+from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, TcpProxy
+from model.scoped_ids import ScopedID
 from tests.mesh.envoy.apps import HOST, TcpApp, envoy_binary
 from tests.mesh.envoy.fields import unknown_fields
 from tests.support.process import free_ports
@@ -161,7 +163,8 @@ async def test_a_plugin_sees_the_requests_that_are_recognized(stand):
         b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n",
     )
     assert b" 418 " in await stand.until(lambda: exchange(context, port, "web", data), bool) and not program.requests
-    (problem,) = (await stand.compose(stand.proxies["web-sidecar-proxy"])).problems
+    proxy = stand.proxies["web-sidecar-proxy"]
+    (problem,) = (await stand.compose(proxy, PodServices(ScopedID(proxy.id, ""), proxy))).problems
     assert "misses the requests to web that are not recognized" in problem
 
 
