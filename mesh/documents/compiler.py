@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from mesh.documents import corrections
 from mesh.documents.compat import earlier_entries, forms, handover
 from mesh.documents.dependencies import Dependencies, TooFewDocuments
 from mesh.documents.document import UNSAFE
@@ -299,7 +300,11 @@ class _Compilation:
             if owner and theirs not in ("", owner) and submission.takeover < Takeover.ALWAYS:
                 self._add_problem([(source, reference)], f"was applied with -owner={theirs}; -force takes it over")
             # A document that is written individually keeps its directory as its owner.
-            documents[source, reference] = stored._replace(owner=owner or theirs, is_policy=reference in policies)
+            documents[source, reference] = stored._replace(
+                owner=owner or theirs,
+                is_policy=reference in policies,
+                is_corrected=corrections.is_corrected(source, reference, stored, existing),
+            )
 
     def _find_affected(self, previous: GeneratedEntries, generated: GeneratedEntries) -> set[EntryKey]:
         """Return the entries that the submission covers, and those that it changes."""

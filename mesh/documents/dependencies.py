@@ -104,7 +104,7 @@ class Dependencies:
         source, owner = submission.source, submission.owner
         for reference, document in submission.documents.items():
             stored = state.documents.get((source, reference))
-            if stored != document or not submission.partly:
+            if stored is None or stored._replace(is_corrected=False) != document or not submission.partly:
                 yield source, reference
         yield from ((source, reference) for reference in submission.removed)
         for item, stored in state.documents.items() if owner or source != FILES else ():

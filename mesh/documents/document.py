@@ -102,6 +102,8 @@ class Document:
         """Its position among the translated documents."""
         self.annotations: Mapping[str, Any] = {}
         self.labels: Mapping[str, str] = {}
+        self.is_earlier = False
+        """Whether it keeps the meaning that it had before 0.9; see `mesh.documents.corrections`."""
         self.problems: list[Problem] = []
         self.flaws: list[Flaw] = []
         self.fields = Fields(value, "", self)

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.documents.corrections import keeps_earlier_meaning
 from mesh.documents.document import Reference
 from mesh.documents.intentions import Baseline
 from mesh.documents.recorded_names import OTHER_SIDE, ConfiguredNames, RecordedNames
@@ -108,10 +109,12 @@ def becomes_intentions(reference: Reference, document: StoredDocument) -> bool:
 
 
 def _with_names(document: StoredDocument, source: str, lookup: Lookup) -> SourceDocument:
+    is_earlier = keeps_earlier_meaning(document)
     if document.answers is None:
-        return SourceDocument(document.value, ConfiguredNames(lookup), source, not document.is_policy)
+        return SourceDocument(document.value, ConfiguredNames(lookup), source, not document.is_policy, is_earlier)
     names = RecordedNames(document.answers, lookup)
-    return SourceDocument(document.value, names, source, not names.is_applied())  # By a controller before 0.7.
+    as_intentions = not names.is_applied()  # By a controller before 0.7.
+    return SourceDocument(document.value, names, source, as_intentions, is_earlier)
 
 
 _PROTOCOL_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_RESOLVER)

@@ -46,6 +46,8 @@ def encode_document(stored: StoredDocument) -> str:
         row["Owner"] = stored.owner
     if stored.is_policy:
         row["IsPolicy"] = True
+    if stored.is_corrected:
+        row["IsCorrected"] = True
     return msgspec.json.encode(row).decode()
 
 
@@ -98,7 +100,8 @@ def decode_rows(rows: Iterable[tuple[str, str]]) -> tuple[dict[DocumentId, Store
         try:
             if key.startswith(DOCUMENTS):
                 row = json.loads(text)
-                stored = StoredDocument(row["Document"], row.get("Names"), row.get("Owner", ""), "IsPolicy" in row)
+                marks = "IsPolicy" in row, "IsCorrected" in row
+                stored = StoredDocument(row["Document"], row.get("Names"), row.get("Owner", ""), *marks)
                 documents[_decode_id(json.loads(key.removeprefix(DOCUMENTS)))] = stored
             elif key.startswith(ENTRIES):
                 row = json.loads(text)

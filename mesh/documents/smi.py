@@ -11,6 +11,7 @@ from mesh.documents.policies.callers import extend_rule
 from mesh.documents.policies.scope import PolicyTargets, ResolvedPolicies, select_services, spell_services
 from mesh.documents.routing import Backend, Route, compose_entries
 from mesh.documents.stages import Fallback, Stages
+from mesh.entries.traffic import regex_problem
 from mesh.intentions import WILDCARD
 from mesh.policies import conditions as keys
 from mesh.services.labels import ACCOUNT
@@ -37,14 +38,29 @@ def _translate_route_group(document: Document, draft: Draft) -> None:
     """Store named conditions, which have an effect where other documents refer to them."""
     group: dict[str, ServiceRouteHTTPMatch] = {}
     for item in _read_spec(document).objects("matches"):
-        methods, path = item.strings("methods"), item.string("pathRegex")
+        methods = item.strings("methods")
         group[item.string("name")] = ServiceRouteHTTPMatch(
-            path_regex="" if path in _ANY else path,
+            path_regex=_read_path(item),
             methods=None if "*" in methods else methods or None,
             header=list(_read_headers(item)) or None,
         )
     draft.request_groups[document.reference.namespace, document.reference.name] = group
     draft.unknown_fields[document.reference[1:]] = next(document.fields.unread_paths(), "")
+
+
+def _read_path(match: Fields) -> str:
+    """Return an expression for whole paths. SMI anchors its own only at the start."""
+    path = match.string("pathRegex")
+    if path in ("", *_ANY):
+        return ""
+    if "|" not in path and path.endswith(("$", ".*")) and not path.endswith(("\\$", "\\.*")):
+        return path
+    if match.document.is_earlier:
+        reason = "must match whole paths, as before lictor 0.9, until you change the document or create it again"
+        match.document.note(match.path_of("pathRegex"), reason)
+        return path
+    # In brackets, a broken expression could become a valid one that means something else.
+    return path if regex_problem(path) else f"(?:{path}).*"
 
 
 def _read_headers(fields: Fields) -> Iterator[ServiceRouteHTTPMatchHeader]:

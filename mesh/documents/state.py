@@ -68,6 +68,8 @@ class StoredDocument(NamedTuple):
     owner: str = ""
     is_policy: bool = False
     """Whether a security document from a file becomes a workload policy only; see `mesh.documents.compat.forms`."""
+    is_corrected: bool = False
+    """Whether it was written since its kind allows more; see `mesh.documents.corrections`."""
 
 
 class Record(NamedTuple):

@@ -76,6 +76,8 @@ class SourceDocument(NamedTuple):
     names: Names
     source: str = ""
     as_intentions: bool = False
+    is_earlier: bool = False
+    """See `Document.is_earlier`."""
 
 
 class Entry(NamedTuple):
@@ -140,6 +142,7 @@ def translate_all(
     by_reference: dict[tuple[str, Reference], Document] = {}
     for position, written in enumerate(documents):
         document = _read_document(written.value, position, written.names)
+        document.is_earlier = written.is_earlier
         result.append(document)
         if written.as_intentions and document.reference[:2] in OLDER_KINDS:
             older.add(document)

@@ -69,7 +69,9 @@ SNAPSHOT = parts.Snapshot(
         parts.Cluster("retried", extensions=(requests.UpstreamExtension("lictor/retry-budget", '{"Interval": "9s"}'),)),
     ),
     extensions=(
-        parts.Extension("lictor/tracing", json.dumps({"OpenTelemetry": "127.0.0.1:4318", "ServiceName": "web"})),
+        parts.Extension(
+            "lictor/tracing", json.dumps({"OpenTelemetry": "127.0.0.1:4318", "ServiceName": "web", "Percent": 1})
+        ),
         parts.Extension("builtin/ext-authz", json.dumps({"Config": {"HttpService": AUTHORIZER}}), required=True),
         parts.Extension("lictor/istio-metrics"),
         parts.Extension(

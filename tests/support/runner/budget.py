@@ -28,8 +28,11 @@ ALONE = (
     "tests/system/benchmarks/test_overload_benchmark.py",
 )
 """Modules and folders that run after the others, one test at a time."""
-ONLY_IN_ALL = ("tests/system/kubernetes/life/test_life.py",)
-"""Stories that cannot be split, and leave the budget no room for others. `--all` and their areas run them."""
+ONLY_IN_ALL = ("tests/system/kubernetes/life/test_life.py", "tests/system/mesh/test_plugin_guide.py")
+"""A story that leaves the budget no room for others, and a test that downloads a compiler.
+
+`--all` and their areas run them.
+"""
 
 
 class Reason(Enum):

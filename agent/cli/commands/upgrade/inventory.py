@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from mesh.documents.rows import DOCUMENTS, decode_generating_documents
 from model.go.json import to_json
 from model.invitations import group_by_host
 from model.namespaces import ANY_NAMESPACE, qualified
@@ -60,6 +61,12 @@ class Inventory:
         parts = self.store.catalog, *self.store.catalog.others.values()
         checks = (check for part in parts for check in part.checks if where(check))
         return list(map(_name_check, checks))
+
+    def documents(self, kind: str) -> list[str]:
+        """Return the names of the stored documents of a kind."""
+        rows = ((row.key, row.value) for row in self.store.metadata.rows.with_prefix(DOCUMENTS))
+        references = (reference for _, reference in decode_generating_documents(rows))
+        return [f"{kind} {item.namespace}/{item.name}" for item in references if item.kind == kind]
 
     def cluster_if_invited(self) -> list[str]:
         """Return a name for the cluster if `cluster init` has made it."""

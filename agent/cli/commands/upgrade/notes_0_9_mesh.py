@@ -296,6 +296,12 @@ NOTES = (
         restricts=True,
     ),
     Note(
+        "SMI's `pathRegex` matches the start of a path",
+        "Once an HTTPRouteGroup is written again, its pathRegex also allows and routes the paths that begin like it. "
+        "End it with $ to keep its meaning.",
+        lambda cluster: cluster.documents("HTTPRouteGroup"),
+    ),
+    Note(
         "Ingresses close the paths that ingress-nginx would not have passed on",
         "Paths of Ingresses with patterns, rewrites or redirects are closed: `lictor migrate check` lists them. "
         "Backends get only the client's address in X-Forwarded-For.",

@@ -48,7 +48,7 @@ async def store(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Store]:
 
 async def test_a_slow_pull_holds_up_neither_queries_nor_other_pulls(store: Store) -> None:
     reply = await store.acquire(PluginModule("slow")).call("", DCSpecificRequest())
-    assert reply.state == ModuleState(None, "is being pulled")
+    assert reply.state == ModuleState(None, "is being pulled", is_expected=True)
     assert await store.settled("a") == ModuleState(A)
 
 
@@ -63,7 +63,7 @@ async def test_a_module_is_pulled_once_and_outlives_its_users(store: Store) -> N
 async def test_a_new_revision_has_the_old_module_until_its_pull_succeeds(store: Store) -> None:
     await store.settled("a")
     del store.available["a"]
-    assert await store.settled("a", "2") == ModuleState(A, "cannot be pulled: gone")
+    assert await store.settled("a", "2") == ModuleState(A, "cannot be pulled: gone", True, True)
     follower = store.acquire(PluginModule("a", revision="2"))
     store.available["a"] = B
     reply = await follower.call("", DCSpecificRequest(min_query_index=follower.version + 1))

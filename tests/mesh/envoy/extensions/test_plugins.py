@@ -101,14 +101,16 @@ async def test_a_pulled_module_is_sent_once_for_all_proxies_of_an_envoy(protocol
     assert unpack(config.configuration).value == "x"
 
 
-@pytest.mark.parametrize(("on_failure", "effect"), [("close", "refuses its calls"), ("open", "is skipped")])
+@pytest.mark.parametrize(("on_failure", "effect"), [("close", "refuses all calls"), ("open", "is skipped")])
 async def test_a_missing_module_is_reported_and_changes_no_listener(on_failure: str, effect: str) -> None:
     url = "https://a.example/b?signature=secret"
     world = await with_plugins({"URL": url, "OnFailure": on_failure, "Name": "p"})
     proxy = await world.sidecar("web")
     snapshot = await world.compose(proxy)
-    assert snapshot.problems[0].startswith(f"a plugin's module is being pulled; p (https://a.example/b) {effect}")
+    assert snapshot.problems[0].startswith("a plugin's module is being pulled; p (https://a.example/b) has none")
     before = translate_snapshot(snapshot)
+    failures = [item.failure for item in before[FILTER].values() if item.failure]
+    assert failures == [f"a plugin {effect}: p (https://a.example/b): its module is being pulled"]
     assert any('"503"' in item for item in http_filters(before, "public_listener")) == (on_failure == "close")
     world.modules[url] = ModuleState(Module("digest", b"code"))
     snapshot = await world.compose(proxy)

@@ -209,7 +209,8 @@ def compare_servers(dashboard, machines):
     dashboard.expect("Writes", {"writes": pytest.approx(210, abs=10)})
     (leader,) = dashboard.prometheus.query("consul_server_isLeader == 1")
     dashboard.expect("Time to commit a write", {leader: pytest.approx(250.05, abs=250)})
-    s1.type(f"{api}'/v1/session/list?index=999999999&wait=2s'")
+    s1.type(f"{api}'/v1/session/list?index=1&wait=2s'")
     dashboard.expect("HTTP requests", {"GET v1_session_list": pytest.approx(2500, abs=500)}, only=True)
-    s1.type(f"for key in 1 2 3 4 5; do {api}/v1/kv/d$key'?stale&index=999999999&wait=80s' >/dev/null 2>&1 & done")
+    for key in json.loads(s1.get("/v1/kv/d?recurse"))[:5]:
+        s1.type(f"{api}'/v1/kv/{key['Key']}?stale&index={key['ModifyIndex']}&wait=80s' >/dev/null 2>&1 &")
     dashboard.expect("Blocking queries", {"s1": blocking + 5}, only=True)
