@@ -1,6 +1,6 @@
 """The distance between a caller and instances: in the same zone, in the same region, or elsewhere. Pure.
 
-A zone lies in a region. If either side has no region, as in Kubernetes, only the zones are compared.
+A zone lies in a region. If either side has no region, as in Kubernetes before 1.35, only the zones are compared.
 """
 
 from collections.abc import Sequence

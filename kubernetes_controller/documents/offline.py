@@ -89,7 +89,9 @@ def compile_offline(
         for item in (*(problem for _, problem in parsed.problems), *outcome.problems)
         if item.document is not None
     ]
-    problems += [*translation.foreign, *binding.problems, *_list_unattached(binding)]
+    refused = {problem.document for problem in problems if problem.refused}
+    problems += [*translation.foreign, *binding.problems]
+    problems += [problem for problem in _list_unattached(binding) if problem.document not in refused]
     return OfflineResult(
         list(binding.ingress.attribute(problems)), {change.key: change.after for change in outcome.changes}
     )

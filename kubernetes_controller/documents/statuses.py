@@ -18,6 +18,7 @@ from kubernetes_controller.documents.definitions import CONDITION_GROUPS
 from kubernetes_controller.documents.watches import Documents, synced_status
 from kubernetes_controller.gateways.attachment import attach
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
+from kubernetes_controller.gateways.objects import ROUTES
 from kubernetes_controller.gateways.statuses import route_status
 from mesh.documents import consul
 from mesh.documents.document import DENIES_MORE, NO_EFFECT, Problem, Reference
@@ -91,7 +92,7 @@ class StatusWriter:
         if group in CONDITION_GROUPS:
             await self._write_condition(path, resource, reference, text, _failure(problems, is_effective))
         elif group == GATEWAY_API:
-            if not self._has_gateways:
+            if not self._has_gateways and resource.kind in ROUTES:
                 await self._write_parents(path, resource, problems)
         elif group and resource.metadata.annotations.get(PROBLEMS, "") != text[:MAX_MESSAGE]:
             await self._documents.annotate(path, resource, PROBLEMS, text[:MAX_MESSAGE] or None)

@@ -12,6 +12,7 @@ from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
 from kubernetes_controller.gateways.binding import GatewayBinding
 from kubernetes_controller.gateways.destinations import Destinations
+from kubernetes_controller.gateways.objects import BACKEND_POLICY, list_objects
 from kubernetes_controller.gateways.objects import GROUP as GATEWAY_API
 from kubernetes_controller.gateways.service_ports import service_documents
 from kubernetes_controller.gateways.unbound_routes import Routes
@@ -24,6 +25,7 @@ from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.unproxied_pods import Needs
 from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
+from mesh.documents.gateway_api.kinds import EXTERNAL_PARENTS
 from mesh.documents.names import Names
 from mesh.documents.namespaces import label_of
 from mesh.documents.recorded_names import OTHER_SIDE, RecordingNames
@@ -40,7 +42,7 @@ from mesh.naming import service_label, split_label
 from mesh.policies.selection import REGISTRY_ONLY
 from model.kinds import ROUTING_KINDS
 from model.names import EntryKey
-from model.namespaces import qualified
+from model.namespaces import qualified, stored
 from model.structs.api_gateway import Route
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry
@@ -211,7 +213,7 @@ def _service_key(document: Mapping[str, Any]) -> tuple[str, str] | None:
 
 
 def _list_routed(translation: Translation, cluster: ClusterState, names: Names) -> list[Service]:
-    """Return the Services that routes and rules for callers name, if lictor replaces another mesh."""
+    """Return the Services that routes, rules and authorizers name, if lictor replaces another mesh."""
     labels = {
         label
         for entry in (translation.entries if cluster.replaced else ())
@@ -219,7 +221,19 @@ def _list_routed(translation: Translation, cluster: ClusterState, names: Names) 
         or (isinstance(entry.entry, ServiceConfigEntry) and entry.entry.envoy_extensions)
         for label in _list_services(entry)
     }
+    labels.update(label for entry in translation.entries if cluster.replaced for label in _list_authorizers(entry))
     return [item for item in cluster.services if names.service(*item.metadata.key) in labels] if labels else []
+
+
+def _list_authorizers(entry: Entry) -> Iterator[str]:
+    """Yield the service that a policy with the action CUSTOM asks."""
+    authorization = entry.entry.authorization if isinstance(entry.entry, WorkloadPolicyConfigEntry) else None
+    if authorization is None or authorization.extension is None:
+        return
+    config = (authorization.extension.arguments or {}).get("Config", {})
+    target = (config.get("HttpService") or config.get("GrpcService") or {}).get("Target", {})
+    if service := target.get("Service"):
+        yield service_label(service["Name"], stored(service.get("Namespace", "")))
 
 
 def _list_unreachable(
@@ -300,14 +314,16 @@ def content_of(resource: Resource) -> dict[str, Any]:
 def is_mesh_document(resource: Resource) -> bool:
     """Return whether a document concerns the mesh.
 
-    For the Gateway API, only routes between services do: the rest may be for other controllers, and
-    `GatewayBinder.bind` picks ours.
+    For the Gateway API, only the routes and policies for the calls of services do: the rest may be for other
+    controllers, and `GatewayBinder.bind` picks ours.
     """
     if not resource.api_version.startswith(GATEWAY_API):
         return resource.kind not in PEERING_KINDS and not linkerd_defaults.is_settings(resource)
+    if resource.kind == BACKEND_POLICY:
+        return {str(target.get("kind")) for target in list_objects(resource.spec.get("targetRefs"))} == {"ServiceEntry"}
     parents = resource.spec.get("parentRefs")
     return isinstance(parents, list) and all(
-        isinstance(to, dict) and to.get("kind") in ("Service", "Server") for to in parents
+        isinstance(to, dict) and to.get("kind") in ("Service", "Server", *EXTERNAL_PARENTS) for to in parents
     )
 
 

@@ -37,7 +37,10 @@ class MeshConfigMap(Resource, frozen=True):
         key = mesh_config.KEY if is_istio else linkerd_defaults.KEY * (self.metadata.key == linkerd_defaults.CONFIG_MAP)
         force_setattr(self, "kind", "ConfigMap")
         force_setattr(self, "api_version", "v1")
-        force_setattr(self, "spec", {key: self.data[key]} if key in self.data else {})
+        settings = {key: self.data[key]} if key in self.data else {}
+        if namespace == ISTIO_ROOT and not settings and mesh_config.CLASS_DEFAULTS in self.metadata.labels:
+            settings = {mesh_config.CLASS_DEFAULTS: self.metadata.labels[mesh_config.CLASS_DEFAULTS]}
+        force_setattr(self, "spec", settings)
         force_setattr(self, "data", {})
 
 

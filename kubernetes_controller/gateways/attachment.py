@@ -18,6 +18,7 @@ from kubernetes_controller.gateways.references import (
     resolve_authorities,
     resolve_certificate,
 )
+from mesh.documents.gateway_api.kinds import EXTERNAL_PARENTS
 from mesh.documents.gateway_api.listeners import client_validation_problem
 from mesh.documents.gateway_api.service_routes import LINKERD
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
@@ -306,6 +307,9 @@ def attach(
             continue
         if (parent.group, parent.kind) == (LINKERD, "Server"):  # The message has what its translation finds.
             yield ParentAttachment(parent, StatusCondition("Accepted", True, "Accepted"), key, ())
+            continue
+        if reason := EXTERNAL_PARENTS.get(parent.kind):
+            yield ParentAttachment(parent, StatusCondition("Accepted", False, "UnsupportedValue", reason), key, ())
             continue
         gateway, source = gateways.get(key), None
         if parent.kind == LISTENER_SET and key in sets:

@@ -81,5 +81,7 @@ def attach_policies(
                     "Accepted", False, "TargetNotFound", f"{target.name} has no such Service or port"
                 )
             targets.append(target)
+        if targets and any(item.kind == "ServiceEntry" for item in spec.target_refs):
+            accepted = StatusCondition("Accepted", False, "Invalid", "a ServiceEntry needs a policy without Services")
         resolved = problem or StatusCondition("ResolvedRefs", True, "ResolvedRefs")
         yield AttachedPolicy(document, tuple(targets), authorities, accepted, resolved, tuple(sorted(gateways)))

@@ -38,8 +38,10 @@ from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 SYNCED_NODE = "k8s-sync"
 """The node of all Services that are not in the mesh."""
 SOURCE = "external-source"
-_ZONE = "topology.kubernetes.io/zone"
-"""Kubernetes copies this label of a node to its Pods since 1.35. Before, only endpoints have a known zone."""
+_REGION, _ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
+"""Kubernetes copies these labels of a node to its Pods since 1.35. Before, only endpoints have a known zone."""
+_ISTIO_LOCALITY = "istio-locality"
+"""A Pod's label that overrides both, as `REGION.ZONE.SUBZONE`."""
 _PASSING = "Kubernetes health checks passing"
 
 ID = tuple[str, str]
@@ -200,6 +202,17 @@ def origin_metadata(service: str, pod: Pod) -> dict[str, str]:
     }
 
 
+def locality_fields(pod: Pod | None, endpoint: Endpoint) -> dict[str, Any]:
+    """Return the field `Locality` of an instance, or no field if neither its region nor its zone is known."""
+    labels = pod.metadata.labels if pod is not None else {}
+    region, zone = labels.get(_REGION), endpoint.zone
+    if override := labels.get(_ISTIO_LOCALITY):
+        region, _, rest = override.partition(".")
+        zone = rest.partition(".")[0]
+    locality = {name: value for name, value in (("Region", region), ("Zone", zone)) if value}
+    return {"Locality": locality} if locality else {}
+
+
 def node_registrations(pod: Pod, endpoint: Endpoint, *services: dict[str, Any], namespace: str = "") -> Registrations:
     """Return the registrations of a Pod's services, with its readiness as their check.
 
@@ -209,7 +222,7 @@ def node_registrations(pod: Pod, endpoint: Endpoint, *services: dict[str, Any], 
     ready = endpoint.ready
     output = _PASSING if ready else f'Pod "{pod.metadata.namespace}/{pod.metadata.name}" is not ready'
     node = node_name(pod.spec.node_name)
-    locality = {"Locality": {"Zone": endpoint.zone}} if endpoint.zone else {}
+    locality = locality_fields(pod, endpoint)
     tenant = {"Namespace": namespace} if namespace else {}
     return {
         (node, service_label(instance["ID"], namespace)): {

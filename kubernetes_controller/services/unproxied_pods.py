@@ -17,7 +17,7 @@ from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.backends import Ports
 from kubernetes_controller.services.memberships import compose_steering
 from kubernetes_controller.services.mesh_services import MeshServices
-from kubernetes_controller.services.registrations import Registrations, external_registration
+from kubernetes_controller.services.registrations import Registrations, external_registration, locality_fields
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.ports import MAX_PORTS
@@ -99,8 +99,7 @@ def instance_registrations(
                 for port in ports
                 if target.ports.get(port.name)
             ]
-        if target.endpoint.zone:
-            instance["Locality"] = {"Zone": target.endpoint.zone}
+        instance |= locality_fields(target.pod, target.endpoint)
         result |= external_registration(instance, service.metadata.namespace, target.endpoint.ready, namespace)
     return result
 

@@ -9,7 +9,7 @@ from typing import Any
 from mesh.documents.document import Reference
 from mesh.documents.state import FILES, StoredDocument
 
-KINDS = frozenset({("specs.smi-spec.io", "HTTPRouteGroup")})
+KINDS = frozenset({("specs.smi-spec.io", "HTTPRouteGroup"), ("access.smi-spec.io", "TrafficTarget")})
 """The groups and kinds of the documents that allow more since 0.9."""
 
 

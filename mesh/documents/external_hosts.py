@@ -1,6 +1,6 @@
 """The hosts that ServiceEntries define, as other documents of the same source refer to them."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -32,11 +32,20 @@ class Workload(NamedTuple):
     account: str = ""
 
 
+class DefinedHosts(NamedTuple):
+    """The services of the hosts of one ServiceEntry, and the numbers of its ports by their names."""
+
+    services: Sequence[str]
+    ports: Mapping[str, int]
+
+
 class ExternalHosts:
     """The definitions so far, by the labels of their services."""
 
     def __init__(self) -> None:
         self.by_service: dict[str, ExternalHost] = {}
+        self.by_document: dict[tuple[str, str], DefinedHosts] = {}
+        """By the namespace and name of a ServiceEntry."""
         self.workloads: dict[str, list[Workload]] = {}
         """By namespace."""
         self.selected: set[Document] = set()

@@ -14,9 +14,11 @@ import msgspec
 from mesh.documents.document import Reference
 from mesh.documents.namespaces import label_of, stored_key
 from mesh.documents.state import DocumentId, Record, StoredDocument
+from mesh.entries.plan import strip_server_fields
 from model.codec.wire import WireError, pack, unpack
 from model.names import EntryKey
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest
+from model.structs.routing import ServiceSplitterConfigEntry
 
 DOCUMENTS, ENTRIES = "lictor/documents/", "lictor/entries/"
 """The key prefixes of documents and of records."""
@@ -120,4 +122,8 @@ def _decode_id(parts: Sequence[str]) -> DocumentId:
 
 
 def _decode_entry(text: str | None) -> ConfigEntry | None:
-    return None if text is None else unpack(ConfigEntryRequest, base64.b64decode(text)).entry
+    entry = None if text is None else unpack(ConfigEntryRequest, base64.b64decode(text)).entry
+    if isinstance(entry, ServiceSplitterConfigEntry):
+        # Weights are stored with 32 bits. Unless they are rounded again, the entry looks as if a user had changed it.
+        return strip_server_fields(entry)
+    return entry

@@ -4,8 +4,10 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft, Translator, emit_policies
+from mesh.documents.istio.traffic.hosts import Host, describe_host, port_protocol
 from mesh.documents.names import SelectedWorkloads
 from mesh.documents.policies.callers import extend_rule
 from mesh.documents.policies.scope import PolicyTargets, ResolvedPolicies, select_services, spell_services
@@ -26,6 +28,7 @@ from model.structs.workload_policy import (
 )
 
 SPLIT, ACCESS, SPECS = "split.smi-spec.io", "access.smi-spec.io", "specs.smi-spec.io"
+_UNTIL_WRITTEN = "as before lictor 0.9, until you change the document or create it again"
 _ANY = ("*", ".*", "/*", "/.*")
 
 
@@ -56,8 +59,7 @@ def _read_path(match: Fields) -> str:
     if "|" not in path and path.endswith(("$", ".*")) and not path.endswith(("\\$", "\\.*")):
         return path
     if match.document.is_earlier:
-        reason = "must match whole paths, as before lictor 0.9, until you change the document or create it again"
-        match.document.note(match.path_of("pathRegex"), reason)
+        match.document.note(match.path_of("pathRegex"), f"must match whole paths, {_UNTIL_WRITTEN}")
         return path
     # In brackets, a broken expression could become a valid one that means something else.
     return path if regex_problem(path) else f"(?:{path}).*"
@@ -100,7 +102,7 @@ class RouteReference(NamedTuple):
 def _read_reference(fields: Fields, *other_kinds: str) -> RouteReference:
     fields.ignore("apiGroup")
     if (kind := fields.string("kind", "HTTPRouteGroup")) not in ("HTTPRouteGroup", *other_kinds):
-        raise fields.refuse("kind", "must be HTTPRouteGroup")
+        raise fields.refuse("kind", f"must be {' or '.join(('HTTPRouteGroup', *other_kinds))}")
     name = fields.required("name") if kind == "HTTPRouteGroup" else str(fields.raw("name") or "")
     return RouteReference(fields.path, kind, name, fields.strings("matches"))
 
@@ -121,11 +123,14 @@ def _resolve_matches(document: Document, draft: Draft, reference: RouteReference
 
 def _translate_traffic_split(document: Document, draft: Draft) -> None:
     spec = _read_spec(document)
-    service = draft.resolve_host(document, spec.path_of("service"), spec.required("service"))
-    backends = []
+    root = _read_service(spec, draft)
+    service, backends = root.service, []
     for item in spec.objects("backends"):
-        name = item.required("service")
-        backends.append(Backend(draft.resolve_host(document, item.path_of("service"), name), weight=_read_weight(item)))
+        backend = _read_service(item, draft)
+        backends.append(Backend(backend.service, weight=_read_weight(item)))
+        if backend.ports and (lacking := sorted(root.ports.keys() - backend.ports.keys())):
+            reason = f"lacks the port {lacking[0]} of {root.name}, but still gets its share of the calls to that port"
+            document.note(item.path_of("service"), reason)
     if not sum(item.weight for item in backends):
         raise spec.refuse("backends", "must have a weight above 0")
     matches = [
@@ -136,6 +141,15 @@ def _translate_traffic_split(document: Document, draft: Draft) -> None:
         routes.append(Route((), (Backend(service),)))
     draft.require_protocol(document, [service, *(item.service for item in backends)])
     draft.add(document, *compose_entries(service, routes, draft.protocol(service)))
+    for number, port in root.ports.items():
+        if port.name and (matches or port_protocol(draft, root, number) != "http"):
+            why = "matches apply to the default port" if matches else "it does not declare HTTP"
+            document.note("spec.service", f"is not split at the port {number}: {why}")
+
+
+def _read_service(fields: Fields, draft: Draft) -> Host:
+    document, name = fields.document, fields.required("service")
+    return describe_host(document, draft, name, draft.resolve_host(document, fields.path_of("service"), name))
 
 
 def _read_weight(fields: Fields) -> float:
@@ -174,7 +188,12 @@ def _parse_traffic_target(document: Document, fallback: Fallback[TrafficTarget])
     account = _read_account(document, destination)
     fallback.set(TrafficTarget(account), "it allows nothing")
     sources = [_read_account(document, item) for item in spec.objects("sources")]
-    rules = [_read_reference(item, "TCPRoute") for item in spec.objects("rules") or spec.objects("specs")]
+    kinds = ("TCPRoute",) if document.is_earlier else ("TCPRoute", "UDPRoute")
+    rules = [_read_reference(item, *kinds) for item in spec.objects("rules") or spec.objects("specs")]
+    for rule in (rule for rule in rules if rule.kind == "UDPRoute"):
+        document.note(rule.field, "has no effect: proxies do not see UDP, so all of it passes")
+    if rules and not (rules := [rule for rule in rules if rule.kind != "UDPRoute"]):
+        sources = []  # Without rules, the sources could make any call.
     port = destination.raw("port")
     ports = None if port is None else _read_ports(document, destination.path_of("port"), [port])
     document.reject_unknown()
@@ -183,20 +202,31 @@ def _parse_traffic_target(document: Document, fallback: Fallback[TrafficTarget])
 
 def _resolve_traffic_target(document: Document, draft: Draft, target: TrafficTarget) -> ResolvedPolicies:
     """Resolve the rules for some callers; everything else is denied."""
-    scope = _select_account(document, *target.destination)
-    rules = list(_compose_rules(document, draft, resolve_grant(document, draft, target)))
+    services = _find_services(document, *target.destination)
+    scope = _select_account(document, *target.destination, () if document.is_earlier else services)
+    grant = resolve_grant(document, draft, target)
+    for service in services if document.is_earlier and grant.requests else ():
+        if draft.declared_protocol(service) not in L7_PROTOCOLS:
+            document.note("spec.rules", f"allow no request to {service}, which declares no HTTP, {_UNTIL_WRITTEN}")
+    rules = list(_compose_rules(document, draft, grant))
     return ResolvedPolicies([(scope, WorkloadPolicyConfigEntry(PolicyAuthorization("allow", rules=rules or None)))])
 
 
-def _select_account(document: Document, namespace: str, name: str) -> PolicyTargets:
-    """Return the scope of the Pods with an account. Raises DocumentRefused."""
+def _find_services(document: Document, namespace: str, account: str) -> Sequence[str]:
+    """Return the services of the Pods with an account; none outside Kubernetes."""
+    if not document.names.is_applied():
+        return ()
+    return (document.names.selection(namespace, {ACCOUNT: account}, False) or SelectedWorkloads(())).services
+
+
+def _select_account(document: Document, namespace: str, name: str, services: Sequence[str]) -> PolicyTargets:
+    """Return the scope of the Pods with an account, which have these `services`. Raises DocumentRefused."""
     names = document.names
     service = names.account(namespace, name)  # It may run on hosts.
     if not names.is_applied():
         return select_services([service])
     if namespace != document.reference.namespace and not names.owns(document.reference.namespace, WILDCARD):
         raise document.refuse("spec.destination.namespace", "must be the TrafficTarget's own")
-    services = (names.selection(namespace, {ACCOUNT: name}, False) or SelectedWorkloads(())).services
     hosts = spell_services(dict.fromkeys((*services, service)))
     selector = WorkloadSelector(hosts=hosts, kubernetes_namespace=namespace, labels={ACCOUNT: name})
     return PolicyTargets([(names.namespace(namespace), selector)], services)

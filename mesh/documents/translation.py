@@ -38,6 +38,9 @@ INTERNAL_ERROR = "cannot be translated because of an error in lictor"
 def _translate_config_map(document: Document, draft: Draft) -> None:
     if settings.has_settings(document):
         settings.translate_config_map(document, draft)
+    elif mesh_config.is_class_defaults(document):
+        document.note("data", "has no effect: lictor does not patch the Deployments and Services of its gateways")
+        document.fields.ignore()
     else:
         (mesh_config if mesh_config.is_mesh_config(document) else listeners).translate_config_map(document, draft)
 

@@ -36,6 +36,11 @@ from model.structs.api_gateway import (
 from model.structs.routing import BackendTLS
 
 GROUP = "gateway.networking.k8s.io"
+EXTERNAL_PARENTS = {
+    "ServiceEntry": "ServiceEntry has no counterpart, so its calls ignore this route: write a VirtualService",
+    "EgressNetwork": "EgressNetwork has no counterpart, so its calls ignore this route",
+}
+"""The kinds of parents that stand for hosts outside the cluster, each with the reason why its routes are refused."""
 
 
 class _Parents(NamedTuple):
@@ -63,7 +68,7 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
             gateway = draft.names.entry(kind, namespace, name)
             result.gateways.append(ResourceReference(kind=EntryKind.API_GATEWAY, name=gateway, section_name=section))
         else:
-            raise reference.refuse("kind", f"{kind} has no counterpart")
+            raise reference.refuse("kind", EXTERNAL_PARENTS.get(kind, f"{kind} has no counterpart"))
     if not result.gateways and not result.services:
         raise spec.refuse("parentRefs", "is required")
     return result
@@ -77,7 +82,7 @@ def _read_backend(draft: Draft, reference: Fields) -> Place | None:
     port = reference.integer("port")
     try:
         if (group, kind) != (CORE, "Service"):
-            raise Unresolved(INVALID_KIND, f"refers to a {kind}, not to a Service")
+            raise Unresolved(INVALID_KIND, f"refers to the kind {kind}, not to a Service")
         if not is_granted(draft, origin, kind, namespace, name):
             raise Unresolved(NOT_PERMITTED, f"refers to namespace {namespace!r}, where no ReferenceGrant allows it")
         return (draft.names.udp_backend if origin.kind == "UDPRoute" else draft.names.backend)(namespace, name, port)

@@ -9,6 +9,7 @@ from mesh.documents.definitions import BackendPolicy, ListenerPolicy
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_authorities
+from mesh.documents.istio import origination
 from mesh.documents.stages import Fallback, Stages
 from mesh.entries.gateway_tokens import requirement_problem
 from model.structs.api_gateway import APIGatewayListener, APIGatewayPolicy
@@ -19,7 +20,10 @@ _TARGET = "spec.targetRef"
 
 
 def translate_backend_tls_policy(document: Document, draft: Draft) -> None:
-    """Record the TLS with which gateways call some Services."""
+    """Record the TLS with which gateways call some Services, or add that of the hosts of ServiceEntries."""
+    if _has_external_targets(document):
+        origination.translate_policy(document, draft, document.spec())
+        return
     if not draft.names.in_kubernetes:
         document.note("", "has an effect in Kubernetes only: gateways call the services of documents in the mesh")
         document.fields.ignore()
@@ -30,6 +34,14 @@ def translate_backend_tls_policy(document: Document, draft: Draft) -> None:
         target.ignore("group", "kind")  # The controller passes Services only, each with the policy that wins.
         section = document.reference.namespace, target.required("name"), target.string("sectionName")
         draft.definitions.backend_policies.setdefault(section, policy)
+
+
+def _has_external_targets(document: Document) -> bool:
+    spec = document.fields.peek("spec")
+    targets = spec.get("targetRefs") if isinstance(spec, dict) else None
+    if not isinstance(targets, list) or not targets:
+        return False
+    return all(isinstance(target, dict) and target.get("kind") == "ServiceEntry" for target in targets)
 
 
 def _read_backend_tls(draft: Draft, spec: Fields) -> BackendTLS | None:

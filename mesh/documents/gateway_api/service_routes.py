@@ -105,8 +105,8 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     for parent in dict.fromkeys(parents):
         service = draft.consumer_router(document, parent.service) if parent.is_foreign else parent.service
         inherited = draft.route_settings.get(parent.service)
-        layers = [settings, *filter(None, [inherited])] if is_linkerds or inherited is not None else None
-        own = [tuple(_for_parent(route, parent, layers) for route in group) for group in groups]
+        annotated = settings if is_linkerds or inherited is not None else None
+        own = [tuple(_for_parent(route, parent, annotated, inherited) for route in group) for group in groups]
         draft.add_routes(document, service, own, parent.port)
 
 
@@ -142,11 +142,16 @@ def _read_service(draft: Draft, reference: Fields, parents: Sequence[ServicePare
     return service, draft.read_port(reference, (namespace, name), service), is_missing
 
 
-def _for_parent(route: Route, parent: ServiceParent, layers: Sequence[ServiceRouteDestination] | None) -> Route:
+def _for_parent(
+    route: Route,
+    parent: ServiceParent,
+    annotated: ServiceRouteDestination | None,
+    inherited: ServiceRouteDestination | None,
+) -> Route:
     """Return a route with its parent as the default backend, and with the settings of Linkerd's annotations."""
     if route.backends == (_PARENT,):
         route = route._replace(backends=(Backend(parent.service, port=parent.port.name if parent.port else ""),))
-    return route if layers is None else route._replace(how=with_settings(route.how, layers))
+    return route if annotated is None else route._replace(how=with_settings(route.how, annotated, inherited))
 
 
 def add_connection_routes(document: Document, draft: Draft, spec: Fields, parents: Sequence[ServiceParent]) -> None:

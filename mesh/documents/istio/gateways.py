@@ -28,7 +28,7 @@ _PROTOCOLS |= {"GRPC-WEB": "http", **dict.fromkeys(("TCP", "MONGO", "MYSQL", "RE
 _VERSIONS = {"TLS_AUTO": "", **{f"TLSV1_{minor}": f"TLSv1_{minor}" for minor in range(4)}}
 _SUITES = {name: standard for standard, name in SUITES.items()}
 _TO_HTTPS = Route((), (), ServiceRouteDestination(redirect=HTTPRedirect(scheme="https", status=301)))
-NOT_RUN = "is not run: that needs lictor to be installed with gateways, and a selector for an ingress gateway"
+NOT_RUN = "is not run: lictor runs only ingress gateways, if it is installed with gateways, and no egress gateway"
 _HARMLESS = ("credentialName", "minProtocolVersion", "maxProtocolVersion", "cipherSuites")
 """The settings of TLS that do not restrict the certificates of clients."""
 

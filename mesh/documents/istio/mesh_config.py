@@ -12,6 +12,8 @@ from model.structs.config_entries import MeshConfigEntry
 GROUP, OPERATOR = "install.istio.io", "IstioOperator"
 CONFIG_MAP, KEY = "istio", "mesh"
 """The name of the ConfigMap in Istio's root namespace, and its key with the settings."""
+CLASS_DEFAULTS = "gateway.istio.io/defaults-for-class"
+"""The label of a ConfigMap with patches for the gateways that Istio deploys. The controller passes it as a key."""
 WHERE = f"meshConfig.extensionProviders of an {OPERATOR}, or of the ConfigMap {ISTIO_ROOT}/{CONFIG_MAP}"
 """Where providers are defined, for messages."""
 
@@ -25,6 +27,12 @@ def is_mesh_config(document: Document) -> bool:
     """Return whether a ConfigMap has Istio's settings."""
     data = document.fields.peek("data")
     return is_config_map_name(document.reference.name) and isinstance(data, dict) and KEY in data
+
+
+def is_class_defaults(document: Document) -> bool:
+    """Return whether a ConfigMap has the label `CLASS_DEFAULTS`."""
+    data = document.fields.peek("data")
+    return CLASS_DEFAULTS in document.labels or (isinstance(data, dict) and CLASS_DEFAULTS in data)
 
 
 def find_provider(draft: Draft, document: Document, name: str) -> tuple[str, Fields] | None:

@@ -15,7 +15,7 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.documents import names
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.external_hosts import Workload, is_root, service_of
+from mesh.documents.external_hosts import DefinedHosts, Workload, is_root, service_of
 from mesh.entries.external_hosts import (
     DNS,
     DNS_ROUND_ROBIN,
@@ -36,7 +36,6 @@ from model.structs.config_entries import (
     ExternalEndpoint,
     ExternalHost,
     ExternalPort,
-    ExternalTLS,
     ServiceConfigEntry,
 )
 
@@ -47,8 +46,6 @@ EAST_WEST_PORT = 15443
 _PROTOCOLS = {"HTTP": "http", "HTTP2": "http2", "GRPC": "grpc", "GRPC-WEB": "http", "HTTPS": TLS, "TLS": TLS}
 _TCP_PROTOCOLS = ("", "TCP", "MONGO", "MYSQL", "REDIS")
 _RESOLUTIONS = {"NONE": NONE, "STATIC": STATIC, "DNS": DNS, "DNS_ROUND_ROBIN": DNS_ROUND_ROBIN}
-_TLS_MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
-_SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ACCOUNT = re.compile(account_pattern("[^/]+", "([^/]+)", "([^/]+)"))
 
 
@@ -112,11 +109,12 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
         raise spec.refuse("ports", f"must have 1 to {MAX_PORTS} ports")
     if len(hosts) * len(listed) * (1 + len(workloads) + len(common.addresses or ())) > MAX_ITEMS:
         raise spec.refuse("", f"has more than {MAX_ITEMS} combinations of a host, a port, and an address or endpoint")
+    numbers = {str(item.peek("name")): item.peek("number") for item in listed}
     ports = [port for item in listed if (port := _read_port(item, common, workloads)) is not None]
     if not ports:
         raise spec.refuse("ports", "has no port that can be kept")
     if location == "MESH_INTERNAL" and (common.accounts or document.names.replaces("istio")):
-        _note_east_west(document, "spec.endpoints", ports)
+        note_east_west(document, "spec.endpoints", ports)
     ports.sort(key=lambda port: port.protocol not in L7_PROTOCOLS)
     part = _select_service(document, draft, labels, selected) if labels is not None else None
     for host in hosts:
@@ -129,6 +127,8 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
             draft.add_subset(document, service, part)
             draft.require_protocol(document, [service] * (ports[0].protocol in L7_PROTOCOLS), ports[0].protocol)
         draft.external_services.setdefault(document.reference[2:], []).append(external.destination or service)
+    services = [service_of(document, host) for host in hosts]
+    draft.external.by_document[document.reference[2:]] = DefinedHosts(services, numbers)
     if part is not None and len(ports) > 1:
         document.note("spec.ports", f"has several ports, but only {ports[0].number} leads to the selected instances")
 
@@ -146,7 +146,8 @@ def _read_hosts(spec: Fields) -> list[str]:
     return list(dict.fromkeys(hosts))
 
 
-def _note_east_west(document: Document, field: str, ports: Sequence[ExternalPort]) -> None:
+def note_east_west(document: Document, field: str, ports: Sequence[ExternalPort]) -> None:
+    """Report endpoints that seem to be east-west gateways of Istio."""
     if any(endpoint.port == EAST_WEST_PORT for port in ports for endpoint in port.endpoints or ()):
         reason = "Istio's east-west gateways do not accept lictor's calls; peer the clusters instead"
         document.note(field, f"leads to port {EAST_WEST_PORT}, where {reason}")
@@ -288,32 +289,6 @@ def _merge(document: Document, earlier: ExternalHost | None, external: ExternalH
             document.note("spec.ports", f"has no effect for {external.host}:{port.number}, which is defined already")
     destination = earlier.destination or external.destination
     return msgspec.structs.replace(earlier, ports=list(ports.values()), destination=destination)
-
-
-def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, port: int = 0, subset: str = "") -> None:
-    """Add the `tls` of a DestinationRule for an external host, or for one of its ports or subsets."""
-    mode = _TLS_MODES.get(tls.string("mode", "DISABLE"))
-    if mode is None:
-        raise tls.refuse("mode", f"has no counterpart other than {', '.join(_TLS_MODES)}")
-    if tls.string("caCertificates", "system") not in _SYSTEM_BUNDLES:  # Other authorities would be trusted instead.
-        raise tls.refuse("caCertificates", "has no counterpart other than the authorities of the system")
-    if "credentialName" in tls:
-        raise tls.refuse("credentialName", "has no counterpart for the calls of sidecars")
-    external = draft.external.by_service[service]
-    if mode == "mesh":
-        _note_east_west(document, tls.path_of("mode"), external.ports or ())
-    setting = ExternalTLS(
-        mode="insecure" if tls.flag("insecureSkipVerify") and mode == "simple" else mode,
-        port=port,
-        sni=tls.string("sni").lower(),
-        subject_alt_names=tls.strings("subjectAltNames") or None,
-        subset=subset,
-    )
-    if setting.sni and not is_host_name(setting.sni):
-        raise tls.refuse("sni", "must be a host name")
-    if setting.mode == "simple" and external.host[0] == "*" and not (setting.sni or setting.subject_alt_names):
-        raise tls.refuse("sni", "or subjectAltNames is required, as the host is a wildcard")
-    draft.add_external_host(document, service, msgspec.structs.replace(external, tls=[*(external.tls or ()), setting]))
 
 
 KINDS = {

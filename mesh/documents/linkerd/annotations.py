@@ -1,7 +1,7 @@
 """Translates Linkerd's annotations on routes and Services: retries, timeouts and circuit breaking."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ from model.structs.catalog import EnvoyExtension
 from model.structs.routing import ServiceRouteDestination
 
 RETRY, TIMEOUT, BALANCER = "retry.linkerd.io/", "timeout.linkerd.io/", "balancer.linkerd.io/"
+_PREFIXES = (RETRY, TIMEOUT, BALANCER, "balancer.alpha.linkerd.io/")
 NO_TIMEOUT = -1
 GRPC_CONDITIONS = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
 _RETRY_FIELDS = ("num_retries", "per_try_timeout", "retry_on", "retry_on_status_codes")
@@ -24,7 +25,7 @@ _ACCRUAL = f"{BALANCER}failure-accrual"
 
 def traffic_annotations(annotations: Mapping[str, Any]) -> dict[str, str]:
     """Return the annotations that are translated here."""
-    return {name: str(value) for name, value in annotations.items() if str(name).startswith((RETRY, TIMEOUT, BALANCER))}
+    return {name: str(value) for name, value in annotations.items() if str(name).startswith(_PREFIXES)}
 
 
 def annotation_fields(document: Document) -> Fields:
@@ -77,37 +78,48 @@ def _read_count(fields: Fields, name: str, default: int) -> int:
     return int(text)
 
 
-def with_settings(how: ServiceRouteDestination, layers: Iterable[ServiceRouteDestination]) -> ServiceRouteDestination:
-    """Return a route's settings with the first retries and timeouts of `layers` where it has none of its own.
+def with_settings(
+    how: ServiceRouteDestination, annotated: ServiceRouteDestination, inherited: ServiceRouteDestination | None = None
+) -> ServiceRouteDestination:
+    """Return a rule's settings together with those that are `annotated` on its route, or `inherited` from its Service.
 
-    Without any, a request has no time limit, as in Linkerd.
+    As in Linkerd, a timeout in an annotation overrides the rule's own, and a rule with any timeout inherits none.
+    Without any, a request has no time limit.
     """
     if how.responds_directly:
         return how
-    for layer in layers:
-        retries = {} if how.has_retries else {name: getattr(layer, name) for name in _RETRY_FIELDS}
-        timeouts = {name: getattr(how, name) or getattr(layer, name) for name in ("request_timeout", "idle_timeout")}
-        how = msgspec.structs.replace(how, **retries, **timeouts)
-    return msgspec.structs.replace(how, request_timeout=how.request_timeout or NO_TIMEOUT)
+    inherited = inherited or ServiceRouteDestination()
+    retrying = next((settings for settings in (how, annotated, inherited) if settings.has_retries), how)
+    request_timeout = annotated.request_timeout or how.request_timeout
+    idle_timeout = annotated.idle_timeout or how.idle_timeout
+    if not request_timeout and not idle_timeout:
+        request_timeout, idle_timeout = inherited.request_timeout, inherited.idle_timeout
+    retries = {name: getattr(retrying, name) for name in _RETRY_FIELDS}
+    return msgspec.structs.replace(
+        how, **retries, request_timeout=request_timeout or NO_TIMEOUT, idle_timeout=idle_timeout
+    )
 
 
 def add_service_settings(document: Document, draft: Draft, host: Host) -> None:
     """Add the annotations of a Service. Its routes inherit them, and ports without routes get one for them."""
     fields = annotation_fields(document)
     is_grpc = f"{RETRY}grpc" in fields and f"{RETRY}http" not in fields
-    settings = read_settings(fields)
-    if _ACCRUAL in fields:
+    settings, has_breaker = read_settings(fields), _ACCRUAL in fields
+    has_routes = settings != ServiceRouteDestination()
+    if has_breaker:
         draft.add_extension(
             document, host.service, EnvoyExtension(name="lictor/ejection", arguments=_read_accrual(fields))
         )
     fields.report_unread()
-    if settings == ServiceRouteDestination():
+    if not has_routes and not has_breaker:
         return
-    draft.route_settings[host.service] = settings
+    if has_routes:
+        draft.route_settings[host.service] = settings
     for port in (host.ports[number] for number in request_ports(draft, host)):
         require_http(document, draft, host, port.name, "grpc" if is_grpc else "")
-        route = Route((), (Backend(host.service, port=port.name),), with_settings(settings, ()))
-        draft.add_routes(document, host.service, [(route,)], port, is_fallback=True)
+        if has_routes:
+            route = Route((), (Backend(host.service, port=port.name),), with_settings(settings, settings))
+            draft.add_routes(document, host.service, [(route,)], port, is_fallback=True)
 
 
 def request_ports(draft: Draft, host: Host) -> list[int]:
@@ -117,8 +129,14 @@ def request_ports(draft: Draft, host: Host) -> list[int]:
 
 
 def _read_accrual(fields: Fields) -> dict[str, Any]:
-    if fields.string(_ACCRUAL) != "consecutive":
-        raise fields.refuse(_ACCRUAL, "has no counterpart other than consecutive")
+    mode, path = fields.string(_ACCRUAL), fields.path_of(_ACCRUAL)
+    if mode not in ("consecutive", "unified"):
+        raise fields.refuse(_ACCRUAL, "must be consecutive or unified")
+    if mode == "unified":
+        fields.document.note(path, "counts only consecutive failures: success rates and the status 429 have no effect")
+    fields.document.note(
+        path, "sends no probe: after its penalty, an instance gets calls until it fails as often again"
+    )
     shortest = fields.duration(f"{_ACCRUAL}-consecutive-min-penalty") or SECOND
     longest = fields.duration(f"{_ACCRUAL}-consecutive-max-penalty") or MINUTE
     return {

@@ -36,7 +36,8 @@ _PROXY_API = re.compile(r"(?:localhost|127\.0\.0\.1):(?:15000|15020|15021|4191)\
 _RESTRICTING = ("EnvoyFilter", "EgressNetwork", "HTTPLocalRateLimitPolicy")
 """Kinds that may restrict calls, and that lictor follows in part or not at all."""
 _IS_RUN = "runs in lictor's namespace, at a new address with the restrictions of Istio's Service"
-_CLASS_DEFAULTS = "gateway.istio.io/defaults-for-class"
+_OWN_AUTHORITY = ISTIO_ROOT, "cacerts"
+"""The Secret with which Istio signs certificates under a root of the user's."""
 _Object = Mapping[str, Any]
 
 
@@ -205,9 +206,15 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
 def _check_settings(
     objects: Sequence[tuple[_Object, Metadata]], namespaces: Mapping[str, Metadata]
 ) -> Iterator[Finding]:
-    """Check the ConfigMaps in which the meshes have their settings."""
+    """Check the ConfigMaps and Secrets in which the meshes have their settings."""
+    for item, about in objects:
+        if item.get("kind") == "Secret" and about.key == _OWN_AUTHORITY:
+            advice = "To sign with your own authority: lictor connect ca set-config"
+            yield Finding(DIFFERS, _subject(item, about), "is not read: lictor has a root of its own", advice)
     maps = {about.key: item.get("data") for item, about in objects if item.get("kind") == "ConfigMap"}
-    class_defaults = {about.key for _, about in objects if about.labels.get(_CLASS_DEFAULTS) == switches.ISTIO}
+    class_defaults = {
+        about.key for _, about in objects if about.labels.get(mesh_config.CLASS_DEFAULTS) == switches.ISTIO
+    }
     for (namespace, name), data in maps.items():
         subject, keys = f"ConfigMap {namespace}/{name}", data if isinstance(data, dict) else {}
         if (namespace, name) == linkerd_defaults.CONFIG_MAP:

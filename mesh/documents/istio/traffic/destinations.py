@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from mesh.documents import names
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.istio.service_entries import originate_tls
+from mesh.documents.istio.origination import originate_tls
 from mesh.documents.istio.traffic.hosts import Host, describe_host, read_exports, select_callers
 from mesh.documents.istio.traffic.policies import Policy
 from mesh.entries.external_hosts import covers

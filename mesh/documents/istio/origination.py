@@ -1,0 +1,101 @@
+"""The TLS that sidecars open to the hosts of a ServiceEntry, by a DestinationRule or a BackendTLSPolicy."""
+
+import msgspec
+
+from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
+from mesh.documents.draft import Draft
+from mesh.documents.istio.service_entries import note_east_west
+from mesh.entries.external_hosts import is_host_name
+from model.structs.config_entries import ExternalTLS
+
+_MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
+_SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
+_ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
+_CLOSED = ExternalTLS(mode="simple", subject_alt_names=["unsupported-tls.invalid"])
+"""No authority certifies a name in `invalid`, so every handshake fails."""
+
+
+def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, port: int = 0, subset: str = "") -> None:
+    """Add the `tls` of a DestinationRule for an external host, or for one of its ports or subsets."""
+    external = draft.external.by_service[service]
+    try:
+        setting = _read_rule(tls, external.host)
+    except DocumentRefused as refusal:
+        setting = _close(document, refusal)
+        tls.ignore()
+    if setting.mode == "mesh":
+        note_east_west(document, tls.path_of("mode"), external.ports or ())
+    _add(document, draft, service, msgspec.structs.replace(setting, port=port, subset=subset))
+
+
+def _read_rule(tls: Fields, host: str) -> ExternalTLS:
+    mode = _MODES.get(tls.string("mode", "DISABLE"))
+    if mode is None:
+        raise tls.refuse("mode", f"has no counterpart other than {', '.join(_MODES)}")
+    if tls.string("caCertificates", "system") not in _SYSTEM_BUNDLES:  # Other authorities would be trusted instead.
+        raise tls.refuse("caCertificates", _ONLY_SYSTEM)
+    if "credentialName" in tls:
+        raise tls.refuse("credentialName", "has no counterpart for the calls of sidecars")
+    setting = ExternalTLS(
+        mode="insecure" if tls.flag("insecureSkipVerify") and mode == "simple" else mode,
+        sni=tls.string("sni").lower(),
+        subject_alt_names=tls.strings("subjectAltNames") or None,
+    )
+    if setting.sni and not is_host_name(setting.sni):
+        raise tls.refuse("sni", "must be a host name")
+    if setting.mode == "simple" and host.startswith("*") and not (setting.sni or setting.subject_alt_names):
+        raise tls.refuse("sni", "or subjectAltNames is required, as the host is a wildcard")
+    return setting
+
+
+def translate_policy(document: Document, draft: Draft, spec: Fields) -> None:
+    """Translate a BackendTLSPolicy whose targets are ServiceEntries."""
+    try:
+        setting = _read_validation(spec)
+    except DocumentRefused as refusal:
+        setting = _close(document, refusal)
+    for target in spec.objects("targetRefs"):
+        target.ignore("group", "kind")
+        name, section = target.required("name"), target.string("sectionName")
+        defined = draft.external.by_document.get((document.reference.namespace, name))
+        if defined is None:
+            raise target.refuse("name", f"is {name!r}, and there is no such ServiceEntry")
+        if section and section not in defined.ports:
+            raise target.refuse("sectionName", f"is {section!r}, and the ServiceEntry has no such port")
+        port = defined.ports[section] if section else 0
+        for service in defined.services:
+            external = draft.external.by_service[service]
+            if any((other.port, other.subset) == (port, "") for other in external.tls or ()):
+                document.note(target.path, f"has no effect on {external.host}, whose TLS another document sets")
+            else:
+                _add(document, draft, service, msgspec.structs.replace(setting, port=port))
+
+
+def _read_validation(spec: Fields) -> ExternalTLS:
+    validation = spec.object("validation")
+    if validation is None:
+        raise spec.refuse("validation", "is required")
+    alternatives = validation.objects("subjectAltNames")
+    names = [item.required("uri" if item.string("type") == "URI" else "hostname") for item in alternatives]
+    host, is_system = validation.required("hostname").lower(), validation.string("wellKnownCACertificates") == "System"
+    if validation.raw("caCertificateRefs") or not is_system:
+        raise validation.refuse("caCertificateRefs", _ONLY_SYSTEM)
+    if not is_host_name(host):
+        raise validation.refuse("hostname", "must be a host name")
+    return ExternalTLS(mode="simple", sni=host, subject_alt_names=names or [host])
+
+
+def _close(document: Document, refusal: DocumentRefused) -> ExternalTLS:
+    """Return the setting for TLS that cannot be held. Raises `refusal` for a file, whose author sees it at once.
+
+    Kubernetes has accepted its documents already. If one were left out, the calls would leave in plain text.
+    """
+    if not document.names.is_applied():
+        raise refusal
+    document.note(refusal.field, f"{refusal.reason}, so the calls fail", DENIES_MORE)
+    return _CLOSED
+
+
+def _add(document: Document, draft: Draft, service: str, setting: ExternalTLS) -> None:
+    external = draft.external.by_service[service]
+    draft.add_external_host(document, service, msgspec.structs.replace(external, tls=[*(external.tls or ()), setting]))
