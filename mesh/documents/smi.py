@@ -148,8 +148,15 @@ def _translate_traffic_split(document: Document, draft: Draft) -> None:
 
 
 def _read_service(fields: Fields, draft: Draft) -> Host:
+    """Read a service of a split. Its ports that declare TCP keep it, where they would inherit the split's HTTP."""
     document, name = fields.document, fields.required("service")
-    return describe_host(document, draft, name, draft.resolve_host(document, fields.path_of("service"), name))
+    host = describe_host(document, draft, name, draft.resolve_host(document, fields.path_of("service"), name))
+    if host.key is not None and not draft.documented_protocol(host.service):
+        for number, port in host.ports.items():
+            is_tcp = draft.names.is_tcp_port(*host.key, number) and port_protocol(draft, host, number) == "tcp"
+            if port.name and is_tcp:
+                draft.require_protocol(document, [host.service], "tcp", port.name)
+    return host
 
 
 def _read_weight(fields: Fields) -> float:
