@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 import yaml
 
 from kubernetes_controller.documents.offline import compile_offline
@@ -9,7 +10,13 @@ from mesh.policies.selection import Workload, outbound_policy, select
 from model.go.json import to_json
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 
-_GROUPS = {"ServiceProfile": "linkerd.io", "HTTPRoute": "policy.linkerd.io", "TCPRoute": "gateway.networking.k8s.io"}
+_GROUPS = {
+    "ServiceProfile": "linkerd.io",
+    "HTTPRoute": "policy.linkerd.io",
+    "TrafficSplit": "split.smi-spec.io",
+    **dict.fromkeys(("TCPRoute", "TLSRoute", "BackendTLSPolicy"), "gateway.networking.k8s.io"),
+}
+ACCRUAL = "balancer.linkerd.io/failure-accrual"
 
 
 def document(kind: str, path: str, spec: str, **annotations: str) -> dict[str, Any]:
@@ -147,19 +154,103 @@ def test_routes_inherit_the_annotations_of_their_service() -> None:
     annotations = {
         "retry.linkerd.io/http": "500-502",
         "timeout.linkerd.io/request": "3s",
-        "balancer.linkerd.io/failure-accrual": "consecutive",
     }
     web = service("shop/web", **annotations)
     found = compiled(web)
     (route,) = found["service-router shop/web"]["Routes"]
     inherited = {"Service": "web", "NumRetries": 1, "RetryOnStatusCodes": [500, 501, 502], "RequestTimeout": "3s"}
     assert route == {"Destination": inherited}
-    assert extensions(found["service-defaults shop/web"])[0][1]["Failures"] == 7
     spec = "{parentRefs: [{name: web, kind: Service, group: core, port: 80}], rules: [{matches: [{method: GET}]}]}"
     found = compiled(web, document("HTTPRoute", "shop/web", spec, **{"timeout.linkerd.io/request": "1s"}))
     route, rest = found["service-router shop/web"]["Routes"]
     assert route["Destination"] == inherited | {"RequestTimeout": "1s"}
     assert rest["Destination"] == {"DirectResponse": {"Status": 404}}
+
+
+@pytest.mark.parametrize(
+    ("rule", "annotations", "expected"),
+    [
+        ("{}", {}, ("3s", "4s")),
+        ("{timeouts: {request: 2s}}", {}, ("2s", None)),
+        ("{timeouts: {request: 2s}}", {"timeout.linkerd.io/request": "1s"}, ("1s", None)),
+        ("{}", {"timeout.linkerd.io/idle": "1s"}, ("-1ns", "1s")),
+    ],
+)
+def test_any_timeout_of_a_route_replaces_all_of_its_service(rule, annotations, expected) -> None:
+    web = service("shop/web", **{"timeout.linkerd.io/request": "3s", "timeout.linkerd.io/idle": "4s"})
+    spec = f"{{parentRefs: [{{name: web, kind: Service, group: core, port: 80}}], rules: [{rule}]}}"
+    (route,) = compiled(web, document("HTTPRoute", "shop/web", spec, **annotations))["service-router shop/web"][
+        "Routes"
+    ]
+    assert (route["Destination"]["RequestTimeout"], route["Destination"].get("IdleTimeout")) == expected
+
+
+@pytest.mark.parametrize(("mode", "remarks"), [("consecutive", 1), ("unified", 2)])
+def test_a_breaker_counts_the_responses_of_an_undeclared_port_and_names_its_differences(mode, remarks) -> None:
+    threshold = "balancer.alpha.linkerd.io/failure-accrual-success-rate-threshold"
+    fields = tuple(f"metadata.annotations.{name}" for name in [*[ACCRUAL] * remarks, threshold])
+    found = compiled(service("shop/web", **{ACCRUAL: mode, threshold: "0.9"}), problems=fields)
+    assert found["service-defaults shop/web"]["Protocol"] == "http"
+    assert extensions(found["service-defaults shop/web"])[0][1]["Failures"] == 7
+
+
+def test_a_split_keeps_a_tcp_port_and_names_what_it_does_otherwise() -> None:
+    web, backend = service("shop/web", 80, 5432), service("shop/next", 80)
+    web["spec"]["ports"][1]["name"] = "tcp-db"
+    split = document("TrafficSplit", "shop/web", "{service: web, backends: [{service: next, weight: 1}]}")
+    found = compiled(web, backend, split, problems=("spec.backends[0].service", "spec.service"))
+    assert found["service-defaults shop/web"]["Ports"] == [{"Name": "tcp-db", "Protocol": "tcp"}]
+
+
+API = """{hosts: [api.example.com], resolution: DNS,
+  ports: [{number: 80, name: web, protocol: HTTP, targetPort: 443}, {number: 443, name: tls, protocol: HTTPS}]}"""
+
+
+def originated(item: dict[str, Any], *problems: str) -> Any:
+    found = compiled(document("ServiceEntry", "shop/api", API), item, problems=problems)
+    (gateway,) = (entry for key, entry in found.items() if key.startswith("terminating-gateway"))
+    return gateway["Services"][0]["External"].get("TLS")
+
+
+def tls_policy(authorities: str, section: str = "web") -> dict[str, Any]:
+    target = f"{{group: networking.istio.io, kind: ServiceEntry, name: api, sectionName: {section}}}"
+    spec = f"{{targetRefs: [{target}], validation: {{hostname: api.example.com, {authorities}}}}}"
+    return document("BackendTLSPolicy", "shop/api", spec)
+
+
+def test_a_backend_policy_encrypts_the_calls_to_a_port_of_a_service_entry() -> None:
+    expected = {"Mode": "simple", "Port": 80, "SNI": "api.example.com", "SubjectAltNames": ["api.example.com"]}
+    assert originated(tls_policy("wellKnownCACertificates: System")) == [expected]
+    assert originated(tls_policy("wellKnownCACertificates: System", "none"), "spec.targetRefs[0].sectionName") is None
+
+
+@pytest.mark.parametrize(
+    ("item", "field"),
+    [
+        (
+            tls_policy("caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]"),
+            "spec.validation.caCertificateRefs",
+        ),
+        (
+            document("DestinationRule", "shop/api", "{host: api.example.com, trafficPolicy: {tls: {mode: MUTUAL}}}"),
+            "spec.trafficPolicy.tls.mode",
+        ),
+    ],
+)
+def test_calls_whose_tls_has_no_counterpart_do_not_leave_in_plain_text(item, field) -> None:
+    problems = [
+        problem.field for problem in compile_offline([document("ServiceEntry", "shop/api", API), item]).problems
+    ]
+    (setting,) = originated(item, *problems)
+    assert problems[0] == field
+    assert setting["Mode"] == "simple" and [name.endswith(".invalid") for name in setting["SubjectAltNames"]] == [True]
+
+
+@pytest.mark.parametrize("others", ["", "{kind: Service, group: '', name: web}", "{name: edge}"])
+def test_a_route_of_a_service_entry_is_named(others: str) -> None:
+    spec = f"{{parentRefs: [{{kind: ServiceEntry, group: networking.istio.io, name: api}}, {others}], rules: [{{}}]}}"
+    (problem,) = compile_offline([service("shop/web"), document("TLSRoute", "shop/api", spec)]).problems
+    assert "write a VirtualService" in problem.reason
 
 
 def test_a_tcp_route_of_a_service_divides_its_connections() -> None:

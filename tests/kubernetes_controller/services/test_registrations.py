@@ -166,6 +166,21 @@ def test_a_node_gets_the_address_that_its_pods_report(address: str) -> None:
     assert (body["Address"], body["SkipNodeUpdate"]) == (address, not address)
 
 
+@pytest.mark.parametrize(
+    ("labels", "expected"),
+    [
+        ({}, {"Zone": "b"}),
+        ({"topology.kubernetes.io/region": "eu"}, {"Region": "eu", "Zone": "b"}),
+        ({"topology.kubernetes.io/region": "eu", "istio-locality": "us.a.rack"}, {"Region": "us", "Zone": "a"}),
+        ({"istio-locality": "us"}, {"Region": "us"}),
+    ],
+)
+def test_an_instance_has_the_locality_of_its_pod(labels: dict[str, str], expected: dict[str, str]) -> None:
+    pod = Pod(Metadata("web-1", "shop", labels=labels), PodSpec("n1", "web"))
+    (body,) = node_registrations(pod, Endpoint(["10.0.0.5"], zone="b"), {"ID": "web-1"}).values()
+    assert body["Service"]["Locality"] == expected
+
+
 def test_a_terminating_pod_keeps_its_kubernetes_readiness() -> None:
     """With `publishNotReadyAddresses` it stays ready."""
     pod = Pod(Metadata("web-1", "shop", deletion_timestamp="2026-01-01T00:00:00Z"), PodSpec("n1", "web"))

@@ -59,7 +59,7 @@ spec:
     shop, others = found["service-intentions/web"]["Sources"]
     assert (shop["Name"], others["Name"], others["Action"]) == ("shop", "*", "deny")
     assert shop["Permissions"] == [
-        {"Action": "allow", "HTTP": {"PathRegex": "/info", "Methods": ["GET"]}},
+        {"Action": "allow", "HTTP": {"PathRegex": "(?:/info).*", "Methods": ["GET"]}},
         {"Action": "deny", "HTTP": {"PathPrefix": "/"}},
     ]
 

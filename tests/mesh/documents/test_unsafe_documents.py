@@ -133,7 +133,7 @@ def test_a_target_for_a_port_of_an_http_service_keeps_its_port_and_its_routes() 
     rules = "rules: [{kind: TCPRoute, name: a}, {kind: HTTPRouteGroup, name: a}]"
     assert not cluster.write(target(rules) + TCP_ROUTE + group).problems
     allowed, _ = cluster.entries["service-intentions", "web", ""].sources[0].permissions
-    assert allowed.http.path_regex == "/metrics"
+    assert allowed.http.path_regex == "(?:/metrics).*"
     assert list(map(parse_header, allowed.http.header)) == [Computed(Port((8080,)), True)]
     with pytest.raises(Rejected):
         cluster.delete(TCP_ROUTE)

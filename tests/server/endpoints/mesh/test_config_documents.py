@@ -102,7 +102,18 @@ async def test_a_document_that_others_refer_to_needs_the_rights_to_what_it_chang
     assert "Permission denied" in await refusal(submit(server, wider, policy("d", "db"), token=other))
     await submit(server, policy("d", "db"), token=ROOT)
     entry, _ = server.store.config_entries.get("service-intentions", "web")
-    assert entry.sources[0].permissions[0].http.path_regex == "/info", "nor does it wait for somebody with rights"
+    assert entry.sources[0].permissions[0].http.path_regex == "(?:/info).*", "nor does it wait for somebody with rights"
+
+
+async def test_a_split_into_thirds_follows_the_next_version_of_its_document() -> None:
+    server = FakeServer()
+    server.add_consul_agent()
+    for weights, expected in (((2, 1), [66.67, 33.33]), ((1, 6), [14.29, 85.71]), ((1, 1), [50, 50])):
+        backends = [{"service": name, "weight": weight} for name, weight in zip("ab", weights, strict=True)]
+        head = {"apiVersion": "split.smi-spec.io/v1alpha4", "kind": "TrafficSplit", "metadata": {"name": "web"}}
+        await submit(server, {**head, "spec": {"service": "web", "backends": backends}})
+        entry, _ = server.store.config_entries.get("service-splitter", "web")
+        assert [round(split.weight, 2) for split in entry.splits] == expected
 
 
 async def test_documents_survive_snapshots_and_use_only_old_command_types() -> None:

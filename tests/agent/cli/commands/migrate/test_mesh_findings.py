@@ -89,6 +89,19 @@ def test_settings_of_a_mesh_that_would_be_lost_need_a_change(path, data, words):
     assert finding.level == MUST and words in finding.text + finding.advice
 
 
+@pytest.mark.parametrize(
+    ("kind", "name", "labels", "words"),
+    [
+        ("Secret", "cacerts", {}, "a root of its own"),
+        ("ConfigMap", "patches", {"gateway.istio.io/defaults-for-class": "istio"}, "does not patch"),
+    ],
+)
+def test_other_inputs_of_istios_control_plane_are_named(kind, name, labels, words):
+    metadata = {"namespace": "istio-system", "name": name, "labels": labels}
+    [finding] = review_objects([{"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": {"a": ""}}]).findings
+    assert finding.level == DIFFERS and words in finding.text
+
+
 def test_a_pod_that_requires_identities_at_some_ports_is_closed_to_plain_callers():
     annotations = "annotations: {config.linkerd.io/proxy-require-identity-inbound-ports: '80'}"
     review = review_objects([SHOP, deployment(metadata=annotations)])

@@ -168,6 +168,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("PUT", "/v1/agent/maintenance"): [Case("?enable=true", REFUSED)],
     ("GET", "/v1/agent/metrics"): [Case("", REFUSED), Case("?format=prometheus", REFUSED)],
     ("GET", "/v1/agent/metrics/prometheus"): [Case("", REFUSED)],
+    ("GET", "/v1/agent/metrics/envoys"): [Case("", REFUSED)],
     ("GET", "/v1/agent/metrics/targets"): [Case("", REFUSED)],
     ("GET", "/v1/agent/metrics/stream"): [Case("", REFUSED)],
     ("GET", "/v1/agent/connect/tap/"): [Case("veiled-local", REFUSED)],
