@@ -31,6 +31,8 @@ def expiring(kind, remaining):
         ("CertificateExpiring", {**FOLLOWER, **expiring("peer-roots", 5 * HOUR)}, False),
         ("CertificateExpiring", {**LEADER, **expiring("mesh-ca", 5 * HOUR)}, False),
         ("MeshCAExpiring", {**LEADER, **expiring("mesh-ca", 5 * HOUR)}, True),
+        ("Overloaded", {'overload_seconds resource="cpu",source="10.0.0.7",': 61}, True),
+        ("Overloaded", {'overload_seconds resource="cpu",source="10.0.0.7",': 20}, False),
         ("DiskFull", {"host_disk_available": GIB, "host_disk_size": 100 * GIB}, True),
         ("DiskFull", {"host_disk_available": GIB // 2, "host_disk_size": GIB}, False),
     ],

@@ -253,6 +253,18 @@ def test_a_route_of_a_service_entry_is_named(others: str) -> None:
     assert "write a VirtualService" in problem.reason
 
 
+async def test_an_authorizer_without_a_proxy_gets_instances() -> None:
+    cluster, needs = SimulatedCluster(is_mirrored=True), []
+    cluster.replaced.append("istio")
+    cluster._sync._services.set_needs = needs.append
+    cluster.add_service("shop/web"), cluster.add_pod("shop/web"), cluster.add_service("auth/opa", 9191)
+    provider = "{name: opa, envoyExtAuthzGrpc: {service: opa.auth.svc.cluster.local, port: 9191}}"
+    cluster.apply("IstioOperator", "istio-system/istio", f"{{meshConfig: {{extensionProviders: [{provider}]}}}}")
+    cluster.apply("AuthorizationPolicy", "shop/opa", "{action: CUSTOM, provider: {name: opa}, rules: [{}]}")
+    await cluster.sync()
+    assert ("auth", "opa") in needs[-1][0]
+
+
 def test_a_tcp_route_of_a_service_divides_its_connections() -> None:
     spec = """{parentRefs: [{name: db, kind: Service, port: 80}],
       rules: [{backendRefs: [{name: db, port: 80, weight: 9}, {name: next, port: 80}]}]}"""

@@ -302,6 +302,12 @@ NOTES = (
         lambda cluster: cluster.documents("HTTPRouteGroup"),
     ),
     Note(
+        "A `TrafficTarget` allows its requests at an undeclared port, and beside a rule for UDP",
+        "Once it is written again, the default port of its Pods speaks HTTP unless it declares another protocol, and "
+        "the requests that it names pass there. Remove the rules that should stay without effect.",
+        lambda cluster: cluster.documents("TrafficTarget"),
+    ),
+    Note(
         "Ingresses close the paths that ingress-nginx would not have passed on",
         "Paths of Ingresses with patterns, rewrites or redirects are closed: `lictor migrate check` lists them. "
         "Backends get only the client's address in X-Forwarded-For.",

@@ -76,6 +76,9 @@ def test_the_log_top_check_and_the_metrics_name_the_source():
             until(lambda: source in run(QUIET, "check"), 20)
             assert f"s{BUSY} has been overloaded" in run(BUSY, "top")
             until(lambda: {"resource": "cpu", "source": f"127.0.0.{10 + BUSY}"} in read_gauges(leader), 20)
+            assert (
+                b"\nconsul_overload_seconds{" in request(cluster.http[leader], "GET", "/v1/agent/metrics/prometheus")[1]
+            )
             flooding.result()
         until(lambda: "overloaded" not in run(BUSY, "top"))
         logs = [(cluster.folder / f"{member}.log").read_text() for member in (*SERVERS, BUSY)]
