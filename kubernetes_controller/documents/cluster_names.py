@@ -33,6 +33,7 @@ from mesh.documents.selectors import LabelSelector
 from mesh.documents.state import MADE_OF
 from mesh.lookup import bind_lookup
 from mesh.naming import service_label
+from mesh.services.labels import ACCOUNT
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.structs.workload_policy import LabelRequirement
@@ -210,9 +211,19 @@ class ClusterNames(Names):
     def selected(
         self, namespace: str, labels: Mapping[str, str], expressions: Sequence[LabelRequirement] = ()
     ) -> list[str]:
-        """Return the namespace's own services that have Pods with these labels, or select such Pods."""
-        matches = LabelSelector(labels, expressions).matches
-        names = {item.service for item in self._workloads.by_namespace.get(namespace, ()) if matches(item.labels)}
+        """Return the namespace's own services that have Pods with these labels, or select such Pods.
+
+        As in the metadata of instances, the label `ACCOUNT` is a Pod's service account.
+        """
+        matches, workloads = LabelSelector(labels, expressions).matches, self._workloads.by_namespace.get(namespace, ())
+        if ACCOUNT in labels:
+            names = {
+                name
+                for name, pod in workloads
+                if matches({**pod.metadata.labels, ACCOUNT: pod.spec.service_account_name})
+            }
+        else:
+            names = {item.service for item in workloads if matches(item.labels)}
         names |= {
             item.metadata.name
             for item in self._selectable.get(namespace, ())

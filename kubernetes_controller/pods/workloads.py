@@ -13,7 +13,6 @@ from kubernetes_controller.pods.annotations import Defaults, parse_annotations
 from kubernetes_controller.pods.identities import OwnerLookup, ServiceGrant
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label
-from mesh.services.labels import ACCOUNT
 from model.wildcards import matches_wildcards
 
 
@@ -38,8 +37,8 @@ class PodWorkload(NamedTuple):
 
     @property
     def labels(self) -> Mapping[str, str]:
-        """The labels of the Pods, with one for their account, as in the metadata of their instances."""
-        return {**self.pod.metadata.labels, ACCOUNT: self.pod.spec.service_account_name}
+        """The labels of the Pods."""
+        return self.pod.metadata.labels
 
 
 class RunningGateway(NamedTuple):
