@@ -104,7 +104,7 @@ class ProtocolSync:
         target = self._map.mirror(namespace)
         wanted = self._list_wanted(namespace)
         try:
-            rows = await self._cluster.get(_PATH, ns=spelled(target)) or ()
+            rows = await self._cluster.get(_PATH, **self._scope(target)) or ()
         except ApiError as error:
             if error.status == 400:  # Namespaces are not enabled.
                 return
@@ -140,6 +140,14 @@ class ProtocolSync:
         if refusals:
             raise refusals[0]
 
+    def _scope(self, target: str) -> dict[str, str]:
+        """Return the parameters for one of lictor's namespaces.
+
+        Servers refuse `ns` until namespaces are enabled, which shows that all agents know declarations. In place of
+        another mesh they do anyway, and its users expect their protocols in `default` from the start.
+        """
+        return {} if self._context.settings.injection.replaces and not target else {"ns": spelled(target)}
+
     def _list_wanted(self, namespace: str) -> Mapping[str, tuple[Service, dict[str, Any]]]:
         """Return a namespace's Services and their protocols, by the names of their services."""
         opaque = self._context.get_namespace(namespace).annotations.get(OPAQUE_PORTS, "")
@@ -157,7 +165,7 @@ class ProtocolSync:
 
     async def _write(self, name: str, target: str, row: Mapping[str, Any], declared: Mapping[str, Any]) -> None:
         """Replace the declaration in an entry, which is deleted if nothing else is in it."""
-        params = {"ns": spelled(target), "cas": row.get("ModifyIndex", 0)}
+        params = {**self._scope(target), "cas": row.get("ModifyIndex", 0)}
         if declared or any(value for key, value in row.items() if key not in _GENERAL_FIELDS):
             entry = {**row, "Kind": EntryKind.SERVICE_DEFAULTS, "Name": name, "Declared": declared}
             is_written = await self._cluster.put("/v1/config", entry, **params)

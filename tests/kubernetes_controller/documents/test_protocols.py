@@ -155,6 +155,22 @@ async def test_declarations_follow_the_services_and_leave_the_rest_of_an_entry(a
     await client.close()
 
 
+async def test_in_place_of_another_mesh_default_needs_no_second_namespace(tmp_path: Any) -> None:
+    web = service("[{name: grpc, port: 80}]")
+    web = msgspec.structs.replace(web, metadata=Metadata("web", "default"))
+    with dev_agent(tmp_path) as agent:
+        agent.until(lambda: agent.json("PUT", "/v1/kv/ready", "yes"))
+        client = AsyncApiClient(ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")])))
+        for replaces, expected in (((), []), (("istio",), ["grpc"])):
+            context = create_context(None, client, replaces=replaces, mirroring=Mirroring(True))
+            sync = ProtocolSync(context, *create_catalog_parts(context))
+            sync._service_changed(None, web)
+            sync._mesh_services.update(("default", "web"), proxy("web"))
+            await sync.sync("default")
+            assert [row["Declared"]["Protocol"] for row in await client.get("/v1/config/service-defaults")] == expected
+        await client.close()
+
+
 def test_http_routes_leave_a_port_alone_that_is_declared_as_tcp() -> None:
     routes = document("VirtualService", "web", "{hosts: [web], http: [{route: [{destination: {host: web}}]}]}")
     for name, is_routed in (("https", False), ("web", True)):

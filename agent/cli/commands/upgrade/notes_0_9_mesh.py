@@ -54,6 +54,13 @@ def _list_ingresses(cluster: Inventory) -> list[str]:
     return sorted({f"Ingress {name}" for name in names if name})
 
 
+def _find_undeclared_replacements(cluster: Inventory) -> list[str]:
+    """Return the entries that show that lictor replaces another mesh, unless Services declare protocols already."""
+    if cluster.entries("service-defaults", where=lambda row: row.get("Declared")):
+        return []
+    return cluster.entries("workload-policy", where=lambda row: row["Name"].startswith("kubernetes-defaults"))
+
+
 def _has_path_below(route: Json) -> bool:
     return bool(route.get("Ordered")) or "below" in find_values(route, "Match")
 
@@ -306,6 +313,12 @@ NOTES = (
         "Once it is written again, the default port of its Pods speaks HTTP unless it declares another protocol, and "
         "the requests that it names pass there. Remove the rules that should stay without effect.",
         lambda cluster: cluster.documents("TrafficTarget"),
+    ),
+    Note(
+        "Under `-replace`, the Services in `default` get",
+        "Ports of Services in default with a name such as http-… or grpc-…, or with such an appProtocol, now speak "
+        "that protocol. Rename those that carry another.",
+        _find_undeclared_replacements,
     ),
     Note(
         "Ingresses close the paths that ingress-nginx would not have passed on",
