@@ -15,7 +15,7 @@ from agent.proxies.snapshot_sources import ServedProxy
 from agent.proxies.states import Delivery, Standing
 from mesh import naming
 from mesh.envoy.delta.stream import DeltaStream
-from mesh.envoy.resource import FILTER, ROOTS, SECRET, Resource, Resources, with_resources, with_version
+from mesh.envoy.resource import FILTER, LISTENER, ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.parts import Snapshot
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
     from mesh.envoy.retention.history import ChainHistory
 
 _UNREGISTERED = Observation(Standing.UNREGISTERED, Delivery.UNDER_WAY, "it is no longer registered")
+
+_WASM_FAILURE = "Unable to create Wasm"
+"""Envoy's words for a module that it cannot load, which name neither the extension nor the file."""
 
 
 class EnvoyStream(Protocol):
@@ -92,7 +95,9 @@ class _Link:
             if kind == FILTER and plugins:
                 continue
             if not self.owner or self.stream.history.is_rejected(kind, self.owner):
-                return f"Envoy rejects a {kind.rpartition('.')[2]}: {reason}"
+                text = f"Envoy rejects a {kind.rpartition('.')[2]}: {reason}"
+                is_wasm = kind == LISTENER and _WASM_FAILURE in reason and not plugins
+                return f"builtin/wasm cannot load its module, so {text}" if is_wasm else text
         return "; ".join(plugins)
 
     def list_rules(self) -> ListenerRules | None:

@@ -77,15 +77,16 @@ def _proxy_metric(metric: str, legend: str = "%s", aggregation: str = "sum") -> 
     )
 
 
-def _agent_gauge(name: str, legend: str, aggregation: str = "max") -> Query:
+def _agent_gauge(name: str, legend: str, aggregation: str = "max", *matchers: str) -> Query:
     """Return a gauge of agents. Its name contains the host's, unless `disable_hostname` is set."""
     prefix, _, suffix = prometheus_name(f"consul.{name}").partition("_")
-    return f'{aggregation} ({{__name__=~"{prefix}_(.+_)?{suffix}"}})', legend
+    selector = ",".join((f'__name__=~"{prefix}_(.+_)?{suffix}"', *matchers))
+    return f"{aggregation} ({{{selector}}})", legend
 
 
-def _leader_gauge(name: str, legend: str) -> Query:
+def _leader_gauge(name: str, legend: str, *matchers: str) -> Query:
     """Return each leader's total of a gauge over all namespaces; a follower's values may be outdated."""
-    gauge, _ = _agent_gauge(name, legend, "max by (dc, instance, namespace)")  # A gauge may have two names.
+    gauge, _ = _agent_gauge(name, legend, "max by (dc, instance, namespace)", *matchers)  # A gauge may have two names.
     is_leader, _ = _agent_gauge("server.isLeader", legend, "max by (dc, instance)")
     return f"max by (dc) (sum by (dc, instance) ({gauge}) and {is_leader} == 1)", f"{legend} {{{{dc}}}}"
 
@@ -197,8 +198,9 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             (
                 _proxy_metric("cluster_manager_cds_update_rejected", "%s clusters"),
                 _proxy_metric("listener_manager_lds_update_rejected", "%s listeners"),
+                _leader_gauge("mesh.proxies", "proxies that reject now", 'state="rejecting"'),
             ),
-            description="Rejections since the Envoys have started. lictor connect status shows those that last.",
+            description="Rejections since the Envoys have started, and the proxies that reject anything now, such as a plugin.",
         ),
         Panel(
             "Days until certificates expire",

@@ -53,14 +53,20 @@ ADVICE = {
     "proxy-refused": "Unless it gets another token by itself, restart it with a valid one.",
     "proxy-stalled": "Check whether its process is stopped or overloaded, or restart it.",
     "proxy-unconfigured": "Check the agent's log; new proxies need a server for their configuration.",
-    "proxy-lacks-rights": "Register the service with a token that has a service identity.",
+    "proxy-lacks-rights": (
+        "Register the service with a token that has a service identity, or for an API gateway the templated policy "
+        "builtin/api-gateway."
+    ),
     "proxy-lacks-default-policy": (
         "Let the tokens of its namespace read it, with a policy of default: "
         "lictor namespace update -name=NAMESPACE -default-policy-name=POLICY"
     ),
     "proxy-lacks-namespace-rule": "Register the service with a token whose policy reads it in a namespace block.",
     "proxy-problem": "Correct this setting.",
-    "plugin-failed": "Supply or correct its module, or remove the plugin. lictor tries again by itself.",
+    "plugin-failed": (
+        "Supply or correct its module or its configuration, or remove the plugin. lictor tries files and failed "
+        "downloads again by itself; a module that it has downloaded is replaced only by one at another URL."
+    ),
     "envoy-refuses": "Correct the entry or escape hatch behind it; until then, it may refuse allowed calls.",
     "certificate-expired": "Find out why it was not renewed: check the agent's log and the machine's clock.",
     # gRPC programs

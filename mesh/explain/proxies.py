@@ -110,7 +110,8 @@ def check_sync(subject: str, state: ProxyState, findings: Findings, level: Level
     """Report that a proxy or a gRPC program does not enforce today's rules."""
     if state.closed_ports:
         ports = ", ".join(map(str, state.closed_ports))
-        findings.add(level, "proxy-closed", f"{subject} has closed port {ports}: its old rules admit a denied call")
+        text = f"{subject} has closed port {ports}: its old rules admit a denied call"
+        findings.add(level, "proxy-closed", f"{text} ({state.sync_reason})" if state.sync_reason else text)
     if state.admits_denied:
         findings.add(level, "proxy-outdated", f"{subject} has earlier rules, which admit a call that is now denied")
     if state.is_refused:

@@ -14,7 +14,10 @@ from model.kinds import CONNECT_PROXY
 
 
 def report_idle_extensions(draft: Draft) -> None:
-    """Add a problem for each setting without effect. Whoever sets the protocol `tcp` expects no requests."""
+    """Add a problem for each setting without effect.
+
+    Whoever sets the protocol `tcp` expects no traces, but may still count on a plugin to refuse calls.
+    """
     if not draft.extensions or draft.service.kind != CONNECT_PROXY or not draft.registration.reads_http:
         return
     service = draft.service.proxy.destination_service_name
@@ -23,8 +26,10 @@ def report_idle_extensions(draft: Draft) -> None:
     if any(naming.is_detection(share.cluster) for share in shares):
         for subject in _list_request_readers(draft, (PLUGIN,)):
             draft.add_problem(f"{subject} misses the requests to {service} that are not recognized: declare its ports")
-    elif not draft.settings.protocol and not any(isinstance(proxy, HttpProxy) for proxy in inbound):
-        for subject in _list_request_readers(draft, (PLUGIN, TRACING)):
+    elif not any(isinstance(proxy, HttpProxy) for proxy in inbound):
+        for subject in _list_request_readers(draft, (PLUGIN,)) if inbound else ():
+            draft.add_problem(f'{subject} sees no request to {service}, so all calls pass it: set the protocol "http"')
+        for subject in _list_request_readers(draft, (TRACING,)) if not draft.settings.protocol else ():
             draft.add_problem(f'{subject} sees no request to {service}, which has no protocol: set "http" or "tcp"')
     for extension in draft.service.proxy.envoy_extensions or ():
         if extension.name == TRACING and any(item.name == TRACING for item in draft.extensions):

@@ -17,6 +17,8 @@ MAX_PARTS = 10_000
 CHUNK = 256 << 10
 TOO_LARGE = f"it is larger than {MAX_MODULE >> 20} MiB"
 _WASM, _GZIP = b"\0asm\1\0\0\0", b"\x1f\x8b"
+_CODE_SECTION = 10
+_CUT_SHORT = "it is not a whole WebAssembly module"
 _NOT_A_MODULE = "it is not a WebAssembly module"
 
 
@@ -59,7 +61,29 @@ def unpack_module(chunks: Iterable[bytes], name: str = "") -> bytes:
         stream = _Stream(_extract(stream, name))
     if stream.peek(len(_WASM)) != _WASM:
         raise PullError(_NOT_A_MODULE)
-    return b"".join(stream)
+    module = b"".join(stream)
+    _require_whole(module)
+    return module
+
+
+def _require_whole(module: bytes) -> None:
+    """Raise PullError for a module that is cut short, as during its upload. The agent would keep it otherwise."""
+    position, kinds = len(_WASM), list[int]()
+    while position < len(module) and len(kinds) < MAX_PARTS:
+        kinds.append(module[position])
+        position = _skip_section(module, position + 1)
+    if position != len(module) or _CODE_SECTION not in kinds:
+        raise PullError(_CUT_SHORT)
+
+
+def _skip_section(module: bytes, position: int) -> int:
+    """Return the end of the section whose size, in LEB128, begins at a position. Raises PullError."""
+    size = 0
+    for place, byte in enumerate(module[position : position + 5]):
+        size |= (byte & 127) << 7 * place
+        if byte < 128:
+            return position + place + 1 + size
+    raise PullError(_CUT_SHORT)
 
 
 def _inflate(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -22,6 +22,7 @@ FORMS = {
 }
 INVALID = {
     "not a WebAssembly": [b"", b"<html>" * 200, tar({"plugin.wasm": b"text"}), b"\0asm\x0d\0\1\0"],
+    "not a whole": [MODULE[:8], MODULE[:9], MODULE[:40], MODULE[:-1], gzip.compress(MODULE[:1000])],
     "has no plugin.wasm": [tar({"other.wasm": MODULE})],
     "incomplete": [ARCHIVE[:5000], FORMS["gzip"][:-4]],
     "gzip data is invalid": [b"\x1f\x8bnothing"],

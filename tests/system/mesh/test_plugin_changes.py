@@ -135,6 +135,26 @@ def test_a_module_that_stays_away_refuses_calls_until_it_appears(world, has_chec
     world.expect_recovery(second)
 
 
+def test_a_download_that_is_cut_short_is_repeated(world):
+    world.store.answers["/419.wasm"] = Answer(teapot_module(419)[:40])
+    world.write(world.store.describe(419, False))
+    world.settles(503)
+    world.expect_named("not a whole WebAssembly module")
+    world.store.publish(419)
+    world.expect_recovery(419)
+
+
+def test_a_broken_module_of_consuls_extension_is_named(world, tmp_path):
+    (file := tmp_path / "cut.wasm").write_bytes(teapot_module()[:40])
+    config = {"VmConfig": {"Code": {"Local": {"Filename": str(file)}}}}
+    arguments = {"Protocol": "http", "ListenerType": "inbound", "PluginConfig": config}
+    extension = {"Name": "builtin/wasm", "Required": True, "Arguments": arguments}
+    entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "EnvoyExtensions": [extension]}
+    world.agent.json("PUT", "/v1/config", entry)
+    world.settles(0, 503)
+    world.expect_named("builtin/wasm cannot load its module")
+
+
 def test_a_broken_file_refuses_calls_each_time_that_it_is_written_until_it_is_mended(world, tmp_path):
     (file := tmp_path / "cut.wasm").write_bytes(teapot_module()[:40])
     for _ in range(2):

@@ -1,6 +1,8 @@
 """`config`: configuration entries."""
 
 import sys
+from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
 from agent.cli.client import create_client
@@ -88,10 +90,12 @@ def list_entries(flags: Flags) -> int:
         documents = create_client(flags).get("/v1/config-documents")
         if flags["format"] == "json":
             return print_json(documents)
+        uses = Counter(_identify(document) for document in documents)
         for document in documents:
+            kind = document["Kind"] if uses[_identify(document)] == 1 else f"{document['Kind']}.{document['Group']}"
             source = f" of {document['Source']}" if document["Source"] else ""
             entry_names = ", ".join(document["Entries"] or ()) or "no entries"
-            print(printable(f"{document['Kind']} {document['Namespace']}/{document['Name']}{source}: {entry_names}"))
+            print(printable(f"{kind} {document['Namespace']}/{document['Name']}{source}: {entry_names}"))
         return 0
     if not flags["kind"]:
         return fail("Must specify the -kind parameter")
@@ -104,6 +108,11 @@ def list_entries(flags: Flags) -> int:
         prefix = f"{entry.get('Namespace', 'default')}/" if api.namespace == "*" else ""
         print(printable(prefix + entry.get("Name", "mesh")))
     return 0
+
+
+def _identify(document: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return what tells documents apart, except for their API groups."""
+    return tuple(document[field] for field in ("Source", "Kind", "Namespace", "Name"))
 
 
 def delete(flags: Flags) -> int:

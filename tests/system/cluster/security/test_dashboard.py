@@ -178,9 +178,8 @@ def compare_envoys(dashboard, caller, called):
     dashboard.expect("Refused configuration", {})
     script = {"Name": "builtin/lua", "Arguments": {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": "("}}
     caller.type(f"echo '{json.dumps({**ENTRIES[1], 'EnvoyExtensions': [script]})}' | lictor config write -")
-    until(
-        lambda: {name for name, value in dashboard.read("Refused configuration").items() if value} == {"api listeners"}
-    )
+    expected = {"api listeners", "proxies that reject now dc1"}
+    until(lambda: {name for name, value in dashboard.read("Refused configuration").items() if value} == expected, 60)
 
 
 def compare_servers(dashboard, machines):
