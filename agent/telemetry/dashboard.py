@@ -200,7 +200,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
                 _proxy_metric("listener_manager_lds_update_rejected", "%s listeners"),
                 _leader_gauge("mesh.proxies", "proxies that reject now", 'state="rejecting"'),
             ),
-            description="Rejections since the Envoys have started, and the proxies that reject anything now, such as a plugin.",
+            description="Rejections since the Envoys have started, and the proxies that reject anything now.",
         ),
         Panel(
             "Days until certificates expire",

@@ -46,6 +46,13 @@ async def with_plugins(*plugins: dict[str, Any], **policy: Any) -> World:
     return world
 
 
+async def test_a_plugin_for_requests_is_reported_at_a_service_that_speaks_tcp() -> None:
+    world = await with_plugins({"Lua": "deny", "Name": "keys"})
+    await world.write(Kind="service-defaults", Name="web", Protocol="tcp")
+    (problem,) = (await world.compose(await world.sidecar("web"))).problems
+    assert "the plugin keys sees no request to web, so all calls pass it" in problem
+
+
 async def test_plugins_run_by_phase_and_priority_where_they_match() -> None:
     world = await with_plugins(
         {"Lua": "last"},

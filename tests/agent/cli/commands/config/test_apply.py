@@ -178,6 +178,15 @@ def test_entries_generated_from_documents_can_be_deleted(agent: Agent, config: C
     )
 
 
+def test_documents_that_differ_only_in_their_groups_are_listed_with_them(config: Command, tmp_path: Path) -> None:
+    file, groups = tmp_path / "routes.yaml", ("gateway.networking.k8s.io", "policy.linkerd.io")
+    body = "kind: HTTPRoute\nmetadata: {name: twin}\nspec: {parentRefs: [{kind: Service, group: core, name: twin}]}\n"
+    file.write_text("---\n".join(f"apiVersion: {group}/v1\n{body}" for group in groups))
+    assert config("write", file).code == 0
+    assert all(f"HTTPRoute.{group} default/twin: " in config("list", "-documents").out for group in groups)
+    assert config("delete", f"-filename={file}").code == 0
+
+
 def test_keys_are_deleted_with_their_document(agent: Agent, config: Command, tmp_path: Path) -> None:
     """The document's own intentions refer to the keys, so they cannot be deleted separately."""
     file = tmp_path / "login.yaml"
