@@ -9,10 +9,11 @@ import logging
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Protocol
 
 from agent.proxies.catalog_proxies import CatalogProxies
+from agent.proxies.monitoring.envoy_metrics import EnvoyAddresses
 from agent.proxies.monitoring.monitor import ProxyMonitor
 from agent.proxies.taps import Taps
 from agent.proxies.xds_stream import ACK_TIMEOUT, DeltaXdsStream
@@ -110,6 +111,17 @@ class XdsServer:
             for stream in self.streams
             if any(service in snapshot.service_refs for snapshot in stream.snapshots.values())
         ]
+
+    def list_remote_envoys(self) -> Iterator[tuple[str, EnvoyAddresses]]:
+        """Yield the Envoys of other nodes, each with its node's name.
+
+        Their hosts are the registered ones: a Pod's connection may come from the address of its node.
+        """
+        for stream in self.streams:
+            if stream.node and stream.addresses is not None:
+                registered = (self.catalogued.services.get(key) for key in stream.proxy_keys)
+                host = next((proxy.address for proxy in registered if proxy is not None), "")
+                yield stream.node, stream.addresses._replace(host=host or stream.addresses.host)
 
     def forget_traffic_key(self, key: str, stream: DeltaXdsStream) -> None:
         """Forget the key of a closed stream, after the report that its Envoy may send as it exits."""

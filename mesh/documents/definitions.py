@@ -93,6 +93,8 @@ class Definitions:
     extension_providers: dict[str, ExtensionProvider] = field(default_factory=dict)
     default_providers: dict[str, list[str]] = field(default_factory=dict)
     """The names of Istio's default providers for tracing, metrics and accessLogging."""
+    telemetry_defaults: list[tuple[Document, float | None]] = field(default_factory=list)
+    """The documents that name default providers or a share of traced requests, each with that share in percent."""
     trust_domains: set[str] = field(default_factory=set)
     """The names that Istio's settings give the mesh's own trust domain."""
     authorities: dict[Key, str] = field(default_factory=dict)

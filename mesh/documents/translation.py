@@ -167,6 +167,7 @@ def translate_all(
     for draft in drafts.values():
         servers.compose_servers(draft)
         report_unselected(draft)
+        telemetry.add_mesh_defaults(draft)
     draft = Draft(shared)
     finish_restrictions(draft, shared, enforcement)
     draft.finish()

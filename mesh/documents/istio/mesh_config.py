@@ -84,17 +84,31 @@ def _read_settings(draft: Draft, settings: Fields) -> None:
     domains = [*filter(None, [settings.string("trustDomain")]), *settings.strings("trustDomainAliases")]
     if settings.string("rootNamespace", ISTIO_ROOT) != ISTIO_ROOT:
         document.note(settings.path_of("rootNamespace"), f"has no counterpart: the root namespace is {ISTIO_ROOT}")
+    sampling = None
     if (proxy := settings.object("defaultConfig")) is not None:
         proxy.ignore("discoveryAddress", "image")
+        sampling = _read_sampling(proxy.object("tracing"))
         if (topology := read_topology(proxy)) is not None:
             draft.add(document, MeshConfigEntry(client_address=topology))
     add_outbound_default(document, draft, settings)
     settings.ignore("enablePrometheusMerge")
+    if settings.peek("enableTracing") is True:
+        settings.ignore("enableTracing")
     for name, provider in providers.items():
         if definitions.extension_providers.setdefault(name, provider) != provider:
             document.note(settings.path_of("extensionProviders"), f"has {name!r}, which another document defines")
     definitions.default_providers.update(default_providers | definitions.default_providers)
+    if default_providers or sampling is not None:
+        definitions.telemetry_defaults.append((document, sampling))
     definitions.trust_domains.update(domains)
+
+
+def _read_sampling(tracing: Fields | None) -> float | None:
+    """Read the share of traced requests. An invalid one stays unread, and so is reported."""
+    percent = tracing.peek("sampling") if tracing is not None else None
+    if tracing is None or isinstance(percent, bool) or not isinstance(percent, int | float) or not 0 <= percent <= 100:
+        return None
+    return tracing.number("sampling")
 
 
 KINDS = {(GROUP, OPERATOR): _translate_operator}

@@ -12,6 +12,8 @@ from mesh.intentions import WILDCARD
 
 _GATEWAY_LABELS = {"Gateway": GATEWAY_LABEL, "GatewayClass": GATEWAY_CLASS_LABEL}
 _WAYPOINT_CLASS = "istio-waypoint"
+_ADDED_BY_ISTIO = ("service.istio.io/canonical-", "security.istio.io/tlsMode")
+"""The prefixes of the labels that Istio's injector adds."""
 
 
 class Target(NamedTuple):
@@ -82,7 +84,10 @@ def resolve_selector(
     if gateways := [name for name, theirs in defined if all(theirs.get(key) == labels[key] for key in labels)]:
         return scope._replace(gateways=gateways)
     if labels and draft.names.in_kubernetes and not scope.services and not scope.gateways:
-        document.note("spec.selector.matchLabels", "has no effect: no Pod in the mesh has all of these labels")
+        reason = "has no effect: no Pod in the mesh has all of these labels"
+        if added := next((label for label in labels if label.startswith(_ADDED_BY_ISTIO)), ""):
+            reason += f"; unlike Istio, lictor does not add {added} to Pods, so put it into their templates"
+        document.note("spec.selector.matchLabels", reason)
     return scope
 
 

@@ -3,13 +3,14 @@
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from mesh.documents.document import Document, Fields
+from mesh import naming
+from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.istio import mesh_config
 from mesh.documents.istio.extensions import read_choice, read_mode
 from mesh.documents.istio.policy_scope import parse_selector, resolve_selector
 from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.policies.scope import ResolvedPolicies
+from mesh.documents.policies.scope import ResolvedPolicies, select_namespace
 from mesh.extensions import istio_metrics, telemetry
 from mesh.extensions.cel import expression_problem
 from mesh.extensions.istio_metrics import IstioMetrics, MetricOverride, label_problem
@@ -42,6 +43,39 @@ _PROMETHEUS = "prometheus"
 _BUILT_IN = {"envoy": "envoyFileAccessLog", _PROMETHEUS: _PROMETHEUS}
 """The types of the providers that need no definition."""
 _CONVERSION = re.compile(r"\s*string\(([\w.]+)\)\s*")
+
+_DIFFERENCES = {
+    r"\b(?:up|down)stream_peer\b": "reads a peer's workload, which proxies do not tell each other, so it has no value",
+    r"\bdestination\.port\b": "reads destination.port, which for a call from the mesh is the called proxy's port",
+    r"PassthroughCluster|BlackHoleCluster|(?:in|out)bound\|": (
+        f"names a cluster of Istio, which no proxy has; calls that leave the mesh use {naming.PASSTHROUGH_CLUSTER}, "
+        f"or {naming.PASSTHROUGH_HTTP_CLUSTER}"
+    ),
+}
+"""Patterns in valid expressions, and what these mean otherwise than in Istio."""
+
+
+def add_mesh_defaults(draft: Draft) -> None:
+    """Add the logs and traces that Istio's settings turn on without any Telemetry. Each Telemetry overrides them."""
+    if not (settings := draft.definitions.telemetry_defaults):
+        return
+    document, percent = settings[0][0], next((share for _, share in settings if share is not None), None)
+    draft.names, defaults = document.names, Fields({}, "defaultProviders", document)
+    try:
+        loggers = _default_providers(draft, defaults, "accessLogging", _LOG_TYPES)
+        tracer = next(iter(_default_providers(draft, defaults, "tracing", _TRACE_TYPES)), None)
+        logs = [LogRule(default_providers=loggers)] if loggers else None
+        traces = [TraceRule(default_provider=tracer, percent=percent)] if tracer or percent is not None else None
+        if tracer is not None:
+            _note_spans(defaults, tracer, expects_tags=True)
+        if logs or traces:
+            arguments = Telemetry(access_logs=logs, tracing=traces, precedence=-1).to_arguments()
+            content = WorkloadPolicyConfigEntry(envoy_extensions=[EnvoyExtension(name=TELEMETRY, arguments=arguments)])
+            draft.add_policies(document, ResolvedPolicies([(select_namespace(document, everywhere=True), content)]))
+    except DocumentRefused as refusal:  # The document's other settings stay in force.
+        document.note(refusal.field, f"{refusal.reason}, so the default providers have no effect")
+    else:
+        document.fields.report_unread()
 
 
 def _translate_telemetry(document: Document, draft: Draft) -> None:
@@ -175,7 +209,14 @@ def _read_labels(tags: Fields | None) -> tuple[dict[str, str], list[str]]:
             tag.report_unsupported(f"has no effect: it {problem}")
         else:
             labels[name] = expression
+            _note_differences(tag, "value", expression)
     return labels, removed
+
+
+def _note_differences(fields: Fields, name: str, expression: str) -> None:
+    for pattern, reason in _DIFFERENCES.items():
+        if re.search(pattern, expression):
+            fields.document.note(fields.path_of(name), reason)
 
 
 # Access logs and traces
@@ -188,6 +229,7 @@ def _read_logging(draft: Draft, item: Fields) -> LogRule | None:
     if expression and (problem := expression_problem(expression)):
         item.document.note(item.path_of("filter.expression"), f"{problem}, so all calls are logged")
         expression = ""
+    _note_differences(item, "filter.expression", expression)
     rule = LogRule(
         listener=_read_match(item),
         providers=providers or None,
@@ -205,6 +247,8 @@ def _read_tracing(draft: Draft, item: Fields) -> TraceRule | None:
     if not 0 <= (percent or 0) <= 100:
         raise item.refuse("randomSamplingPercentage", "must be between 0 and 100")
     provider = next(iter(_read_providers(draft, item, names[:1], _TRACE_TYPES)), None)
+    if provider is not None:
+        _note_spans(item, provider, expects_tags="enableIstioTags" not in item)
     for name, usual in (("useRequestIdForTraceSampling", True), ("enableIstioTags", False)):
         if item.peek(name) is usual:
             item.ignore(name)
@@ -218,6 +262,14 @@ def _read_tracing(draft: Draft, item: Fields) -> TraceRule | None:
         tags=dict(_read_tags(tags)) or None if (tags := item.object("customTags")) is not None else None,
     )
     return rule if provider is not None or not names else None
+
+
+def _note_spans(item: Fields, provider: Provider, expects_tags: bool) -> None:
+    """Report what someone who searches for Istio's spans would miss."""
+    if expects_tags:
+        item.document.note(item.path, "gives spans the names of services, and none of the tags istio.*")
+    if provider.type == telemetry.ZIPKIN:
+        item.document.note(item.path, "lists the services in Zipkin without their namespaces")
 
 
 def _read_tags(tags: Fields) -> Iterator[tuple[str, SpanTag]]:

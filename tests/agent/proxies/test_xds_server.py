@@ -241,6 +241,15 @@ async def test_an_agentless_proxy_is_served_from_the_catalog(agent: Agent) -> No
     await caller.close()
 
 
+async def test_prometheus_finds_an_agentless_proxy_at_its_registered_address(agent: Agent) -> None:
+    in_catalog(agent, 8080)
+    caller = Caller(agent, token_for(agent, "pod")[1], "pod-proxy", node="worker-virtual", lictor_metrics="20200/m")
+    await caller.ask(CLUSTER)
+    (group,) = agent.json("GET", f"/v1/agent/metrics/targets?of=pods&token={ROOT}")
+    assert (group["targets"], group["labels"]["__metrics_path__"]) == (["10.1.2.3:20200"], "/m")
+    await caller.close()
+
+
 async def test_the_node_of_an_envoy_decides_between_proxies_with_one_id(agent: Agent) -> None:
     """An outdated name of the agent's own node, as in an old bootstrap file, still leads to the agent's proxy."""
     proxy = {"DestinationServiceName": "web", "Upstreams": [{"DestinationName": "db", "LocalBindPort": 9191}]}

@@ -106,6 +106,11 @@ def test_two_meshes_never_inject_into_one_pod(injection, container):
     assert not response["allowed"] and "both lictor and" in response["status"]["message"]
 
 
+def test_a_path_for_prometheus_without_scraping_gives_way_to_the_proxys():
+    injected, _ = admit(pod((), {"prometheus.io/path": "/stats/prometheus"}), BOTH, Metadata(labels=ENABLED))
+    assert injected["metadata"]["annotations"]["prometheus.io/path"] == "/metrics"
+
+
 def test_settings_of_other_meshes_reach_the_containers_or_are_reported():
     annotations = {
         "traffic.sidecar.istio.io/excludeOutboundPorts": "5432",

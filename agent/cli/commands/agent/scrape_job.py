@@ -40,7 +40,8 @@ def compose_configuration(api: ApiClient) -> dict[str, Any]:
         print(
             f"Warning: Prometheus cannot scrape {printable(shorten(closed, MAX_NAMED))} yet. On each, upgrade "
             "lictor to 0.8 or later, put this line into metrics.hcl in its configuration directory, and restart the "
-            f"agent (servers one at a time):\n  ports {{ metrics = {METRICS_PORT} }}",
+            f"agent (servers one at a time):\n  ports {{ metrics = {METRICS_PORT} }}\n"
+            "On Kubernetes, install with -server-metrics instead.",
             file=sys.stderr,
         )
     addresses = sorted(format_address(item["Addr"], read_metrics_port(item["Tags"])) for item in servers)

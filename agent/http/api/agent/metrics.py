@@ -112,10 +112,10 @@ async def targets(request: ApiRequest) -> Any:
 
 
 def _list_pod_targets(request: ApiRequest) -> Iterator[dict[str, Any]]:
-    for stream in request.agent.xds_server.streams:
-        if stream.node and stream.addresses and (listener := stream.addresses.find_listener()) is not None:
-            labels = {"job": ENVOY_JOB, "dc": request.agent.config.datacenter, "instance": stream.node}
-            labels |= {"proxy": stream.addresses.label, "__metrics_path__": listener[1]}
+    for node, envoy in request.agent.xds_server.list_remote_envoys():
+        if (listener := envoy.find_listener()) is not None:
+            labels = {"job": ENVOY_JOB, "dc": request.agent.config.datacenter, "instance": node}
+            labels |= {"proxy": envoy.label, "__metrics_path__": listener[1]}
             yield {"targets": [listener[0]], "labels": labels}
 
 

@@ -4,6 +4,8 @@ from typing import Any
 
 import pytest
 
+from mesh.extensions.telemetry import Telemetry, merge_logs, merge_tracing
+from model.go.weak_decode import decode_ignoring_unknown
 from tests.mesh.documents.translations import entries, shown, translated
 
 CHECKSUM = "ab" * 32
@@ -13,7 +15,6 @@ kind: IstioOperator
 metadata: {name: mesh}
 spec:
   meshConfig:
-    defaultProviders: {tracing: [traces]}
     extensionProviders:
     - {name: logs, envoyOtelAls: {service: ops/collector.ops.svc, port: 4317, logFormat: {labels: {a: "%DURATION%"}}}}
     - {name: traces, opentelemetry: {service: collector.ops.svc, port: 4318, http: {path: /v1/traces}}}
@@ -33,15 +34,32 @@ def arguments(kind: str, spec: str) -> Any:
     return extension["Arguments"]
 
 
+def with_defaults(text: str, providers: str, others: str = "") -> str:
+    return text.replace("  meshConfig:\n", f"  meshConfig:\n    defaultProviders: {providers}\n    {others}\n")
+
+
+def test_default_providers_need_no_telemetry_and_yield_to_any() -> None:
+    sampling = "enableTracing: true\n    defaultConfig: {tracing: {sampling: 10}}"
+    settings = with_defaults(SETTINGS.removesuffix("---\n"), "{accessLogging: [envoy], tracing: [traces]}", sampling)
+    found = translated(settings)
+    (policy,) = shown(found).values()
+    assert [problem.field for problem in found.problems] == ["defaultProviders"]
+    assert policy["Selector"] == {"AllNamespaces": True}
+    defaults = decode_ignoring_unknown(Telemetry, policy["EnvoyExtensions"][0]["Arguments"])
+    assert [log.provider.type for log in merge_logs([defaults], "inbound")] == ["file"]
+    tracing = merge_tracing([defaults], "outbound")
+    assert (tracing.provider.port, tracing.percent) == (4318, 10) and defaults.precedence < Telemetry().precedence
+
+
 def test_overrides_of_metrics_keep_their_order() -> None:
-    tags = "{response_code: {operation: REMOVE}, port: {value: string(destination.port)}}"
+    tags = "{response_code: {operation: REMOVE}, port: {value: string(source.port)}}"
     overrides = (
         f"[{{match: {{mode: SERVER}}, disabled: true}}, {{match: {{metric: REQUEST_COUNT}}, tagOverrides: {tags}}}]"
     )
     assert arguments("Telemetry", f"metrics: [{{providers: [{{name: prometheus}}], overrides: {overrides}}}]") == {
         "Overrides": [
             {"Disabled": True, "Listener": "inbound"},
-            {"Metric": "requests_total", "Labels": {"port": "destination.port"}, "RemoveLabels": ["response_code"]},
+            {"Metric": "requests_total", "Labels": {"port": "source.port"}, "RemoveLabels": ["response_code"]},
         ]
     }
 
@@ -52,7 +70,8 @@ def test_providers_come_from_the_settings_of_the_mesh() -> None:
     collector = {"Type": "opentelemetry", "Host": "collector.ops.svc"}
     providers = [{"Type": "file"}, {**collector, "Port": 4317, "Fields": {"a": "%DURATION%"}}]
     default = {**collector, "Port": 4318, "Path": "/v1/traces"}
-    assert arguments("Telemetry", f"{logging}, {tracing}") == {
+    found = shown(translated(with_defaults(document("Telemetry", f"{logging}, {tracing}"), "{tracing: [traces]}")))
+    assert found["workload-policy/it.istio-system.telemetry"]["EnvoyExtensions"][0]["Arguments"] == {
         "AccessLogs": [{"Providers": providers, "Filter": "response.code > 499"}],
         "Tracing": [{"DefaultProvider": default, "Percent": 0, "Tags": {"user": {"Header": "x-user"}}}],
     }
@@ -102,6 +121,15 @@ def test_images_and_urls_without_a_checksum_are_translated(spec: str, expected: 
         ("Telemetry", "tracing: [{providers: [{name: logs}]}]", "has 'logs', which is not one of", False),
         ("Telemetry", "accessLogging: [{filter: {expression: 'a b'}}]", "so all calls are logged", True),
         ("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: upstream_peer.app}}}]}]", "reads upst", True),
+        ("Telemetry", "metrics: [{overrides: [{tagOverrides: {a: {value: destination.port}}}]}]", "proxy's port", True),
+        ("Telemetry", "accessLogging: [{filter: {expression: has(filter_state.upstream_peer)}}]", "no value", True),
+        (
+            "Telemetry",
+            "accessLogging: [{filter: {expression: xds.cluster_name=='BlackHoleCluster'}}]",
+            "no proxy",
+            True,
+        ),
+        ("Telemetry", "tracing: [{providers: [{name: traces}]}]", "none of the tags istio.*", True),
         ("Telemetry", "tracing: [{enableIstioTags: true}]", "enableIstioTags has no counterpart", True),
         ("WasmPlugin", "url: 'oci://a.example/B'", "spec.url must name an image", False),
         ("WasmPlugin", "url: 'ftp://a.example/b'", "spec.url must be a URL", False),
