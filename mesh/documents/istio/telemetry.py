@@ -45,9 +45,13 @@ _BUILT_IN = {"envoy": "envoyFileAccessLog", _PROMETHEUS: _PROMETHEUS}
 _CONVERSION = re.compile(r"\s*string\(([\w.]+)\)\s*")
 
 _DIFFERENCES = {
-    r"\b(?:up|down)stream_peer\b": "reads a peer's workload, which proxies do not tell each other, so it has no value",
-    r"\bdestination\.port\b": "reads destination.port, which for a call from the mesh is the called proxy's port",
-    r"PassthroughCluster|BlackHoleCluster|(?:in|out)bound\|": (
+    re.compile(r"\b(?:up|down)stream_peer\b"): (
+        "reads a peer's workload, which proxies do not tell each other, so it has no value"
+    ),
+    re.compile(r"\bdestination\.port\b"): (
+        "reads destination.port, which for a call from the mesh is the called proxy's port"
+    ),
+    re.compile(r"PassthroughCluster|BlackHoleCluster|(?:in|out)bound\|"): (
         f"names a cluster of Istio, which no proxy has; calls that leave the mesh use {naming.PASSTHROUGH_CLUSTER}, "
         f"or {naming.PASSTHROUGH_HTTP_CLUSTER}"
     ),
@@ -215,7 +219,7 @@ def _read_labels(tags: Fields | None) -> tuple[dict[str, str], list[str]]:
 
 def _note_differences(fields: Fields, name: str, expression: str) -> None:
     for pattern, reason in _DIFFERENCES.items():
-        if re.search(pattern, expression):
+        if pattern.search(expression):
             fields.document.note(fields.path_of(name), reason)
 
 
