@@ -167,12 +167,10 @@ def _merge_metrics(annotations: dict[str, str]) -> dict[str, str]:
         return {}
     result = {f"{PREFIX}enable-metrics": "true"}
     scrape = annotations.get(f"{_SCRAPE}scrape")
-    if scrape == "true" or (scrape is None and f"{_SCRAPE}port" in annotations):
+    if scrape == "true" or (scrape is None and annotations.keys() & {f"{_SCRAPE}port", f"{_SCRAPE}path"}):
         annotations.pop(f"{_SCRAPE}scrape", None)
         result[f"{PREFIX}enable-metrics-merging"] = "true"
         for name in ("port", "path"):
             if value := annotations.pop(_SCRAPE + name, ""):
                 result[f"{PREFIX}service-metrics-{name}"] = value
-    elif scrape is None:  # Otherwise Prometheus would look for the proxy's metrics at the Pod's own path.
-        annotations.pop(f"{_SCRAPE}path", None)
     return result

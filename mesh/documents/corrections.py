@@ -9,8 +9,14 @@ from typing import Any
 from mesh.documents.document import Reference
 from mesh.documents.state import FILES, StoredDocument
 
-KINDS = frozenset({("specs.smi-spec.io", "HTTPRouteGroup"), ("access.smi-spec.io", "TrafficTarget")})
-"""The groups and kinds of the documents that allow more since 0.9."""
+KINDS = frozenset(
+    {
+        ("specs.smi-spec.io", "HTTPRouteGroup"),
+        ("access.smi-spec.io", "TrafficTarget"),
+        ("networking.istio.io", "DestinationRule"),
+    }
+)
+"""The groups and kinds of the documents that allow more since 0.9, or apply to more callers."""
 
 
 def is_corrected(source: str, reference: Reference, submitted: StoredDocument, stored: StoredDocument | None) -> bool:

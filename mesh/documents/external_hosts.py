@@ -1,6 +1,6 @@
 """The hosts that ServiceEntries define, as other documents of the same source refer to them."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -46,6 +46,8 @@ class ExternalHosts:
         self.by_service: dict[str, ExternalHost] = {}
         self.by_document: dict[tuple[str, str], DefinedHosts] = {}
         """By the namespace and name of a ServiceEntry."""
+        self.common_rules: list[Callable[[], None]] = []
+        """These add the TLS of rules for the whole mesh, once it is known which namespaces have rules of their own."""
         self.workloads: dict[str, list[Workload]] = {}
         """By namespace."""
         self.selected: set[Document] = set()

@@ -69,7 +69,7 @@ class StoredDocument(NamedTuple):
     is_policy: bool = False
     """Whether a security document from a file becomes a workload policy only; see `mesh.documents.compat.forms`."""
     is_corrected: bool = False
-    """Whether it was written since its kind allows more; see `mesh.documents.corrections`."""
+    """Whether it was written since its kind was corrected; see `mesh.documents.corrections`."""
 
 
 class Record(NamedTuple):

@@ -16,6 +16,7 @@ from mesh.documents.gateway_api.ingress_routes import BACKEND_PROTOCOL
 from mesh.documents.intentions import Baseline
 from mesh.documents.istio import mesh_config, plugins, security, services, telemetry
 from mesh.documents.istio.service_entries import report_unselected
+from mesh.documents.istio.traffic.destinations import add_common_rules
 from mesh.documents.linkerd import authorizations, egress, profiles, servers, settings
 from mesh.documents.linkerd.annotations import traffic_annotations
 from mesh.documents.names import Names
@@ -167,6 +168,7 @@ def translate_all(
     for draft in drafts.values():
         servers.compose_servers(draft)
         report_unselected(draft)
+        add_common_rules(draft)
         telemetry.add_mesh_defaults(draft)
     draft = Draft(shared)
     finish_restrictions(draft, shared, enforcement)

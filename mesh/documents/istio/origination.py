@@ -4,9 +4,11 @@ import msgspec
 
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
+from mesh.documents.names import ISTIO_ROOT
 from mesh.entries.external_hosts import is_host_name
-from model.structs.config_entries import ExternalTLS
+from model.structs.config_entries import ExternalHost, ExternalTLS
 
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
@@ -99,3 +101,15 @@ def _close(document: Document, refusal: DocumentRefused) -> ExternalTLS:
 def _add(document: Document, draft: Draft, service: str, setting: ExternalTLS) -> None:
     external = draft.external.by_service[service]
     draft.add_external_host(document, service, msgspec.structs.replace(external, tls=[*(external.tls or ()), setting]))
+    if setting.mode != "none" and not external.all_namespaces:
+        _note_other_namespaces(document, external)
+
+
+def _note_other_namespaces(document: Document, external: ExternalHost) -> None:
+    """Report the limits of TLS for a host whose ServiceEntry decides only about the calls of its own namespace."""
+    host, owner, source = external.host, external.owner, external.source
+    if source not in ("", owner) and not document.names.is_root(source) and not is_root(document):
+        document.note("", f"opens TLS to the dialed address and port of {host}, as its ServiceEntry is in {source}")
+    if any(port.export_to != [owner] for port in external.ports or ()):
+        advice = f"give its ServiceEntry exportTo ['.'], or move both to {ISTIO_ROOT}"
+        document.note("", f"leaves the calls to {host} from other namespaces than {owner} in plain text: {advice}")

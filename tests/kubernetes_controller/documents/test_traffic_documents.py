@@ -202,7 +202,7 @@ def test_a_split_keeps_a_tcp_port_and_names_what_it_does_otherwise() -> None:
     assert found["service-defaults shop/web"]["Ports"] == [{"Name": "tcp-db", "Protocol": "tcp"}]
 
 
-API = """{hosts: [api.example.com], resolution: DNS,
+API = """{hosts: [api.example.com], resolution: DNS, exportTo: [.],
   ports: [{number: 80, name: web, protocol: HTTP, targetPort: 443}, {number: 443, name: tls, protocol: HTTPS}]}"""
 
 
@@ -244,6 +244,26 @@ def test_calls_whose_tls_has_no_counterpart_do_not_leave_in_plain_text(item, fie
     (setting,) = originated(item, *problems)
     assert problems[0] == field
     assert setting["Mode"] == "simple" and [name.endswith(".invalid") for name in setting["SubjectAltNames"]] == [True]
+
+
+SIMPLE = "host: api.example.com, trafficPolicy: {tls: {mode: SIMPLE}}"
+
+
+def test_tls_for_some_callers_applies_to_all() -> None:
+    rule = document("DestinationRule", "shop/api", f"{{{SIMPLE}, workloadSelector: {{matchLabels: {{app: web}}}}}}")
+    assert originated(rule, "spec.trafficPolicy.tls") == [{"Mode": "simple"}]
+
+
+@pytest.mark.parametrize(("has_own_rule", "expected"), [(False, [{"Mode": "simple"}]), (True, None)])
+def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_rule, expected) -> None:
+    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", ""))
+    own = [document("DestinationRule", "shop/api", "{host: api.example.com}")] * has_own_rule
+    found = compile_offline([entry, document("DestinationRule", "istio-system/api", f"{{{SIMPLE}}}"), *own])
+    gateways = (to_json(item) for key, item in found.entries.items() if key.kind == "terminating-gateway")
+    by_owner = {link["External"]["Owner"]: link["External"] for item in gateways for link in item["Services"]}
+    assert by_owner["shop"].get("TLS") == expected
+    remarks = ["other namespaces than shop in plain text" in problem.reason for problem in found.problems]
+    assert remarks == ([] if has_own_rule else [True])
 
 
 @pytest.mark.parametrize("others", ["", "{kind: Service, group: '', name: web}", "{name: edge}"])
@@ -290,7 +310,7 @@ def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
     spec = f"{{hosts: [web.shop.global], location: MESH_INTERNAL, resolution: STATIC, {ports}}}"
     rule = document("DestinationRule", "shop/it", "{host: web.shop.global, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}")
     compiled(
-        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
+        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "", "spec.endpoints")
     )
 
 

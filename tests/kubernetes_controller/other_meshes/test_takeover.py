@@ -106,9 +106,10 @@ def test_two_meshes_never_inject_into_one_pod(injection, container):
     assert not response["allowed"] and "both lictor and" in response["status"]["message"]
 
 
-def test_a_path_for_prometheus_without_scraping_gives_way_to_the_proxys():
+def test_a_path_for_prometheus_without_scraping_is_merged_too():
     injected, _ = admit(pod((), {"prometheus.io/path": "/stats/prometheus"}), BOTH, Metadata(labels=ENABLED))
     assert injected["metadata"]["annotations"]["prometheus.io/path"] == "/metrics"
+    assert injected["metadata"]["annotations"]["consul.hashicorp.com/service-metrics-path"] == "/stats/prometheus"
 
 
 def test_settings_of_other_meshes_reach_the_containers_or_are_reported():

@@ -315,6 +315,13 @@ NOTES = (
         lambda cluster: cluster.documents("TrafficTarget"),
     ),
     Note(
+        "Calls to a `ServiceEntry` no longer leave in plain text despite a rule for TLS",
+        "Calls to these hosts are encrypted where a document says so, and fail if lictor lacks that kind of TLS. "
+        "`lictor migrate check -kubernetes` names such documents.",
+        lambda cluster: cluster.documents("ServiceEntry"),
+        restricts=True,
+    ),
+    Note(
         "Under `-replace`, the Services in `default` get",
         "Ports of Services in default with a name such as http-… or grpc-…, or with such an appProtocol, now speak "
         "that protocol. Rename those that carry another.",

@@ -4,8 +4,9 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from mesh.documents import names
-from mesh.documents.document import Document, Fields
+from mesh.documents.document import Document, Fields, reporting_refusal
 from mesh.documents.draft import Draft
+from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.origination import originate_tls
 from mesh.documents.istio.traffic.hosts import Host, describe_host, read_exports, select_callers
 from mesh.documents.istio.traffic.policies import Policy
@@ -52,11 +53,28 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
         _add_rule(document, draft, host, rule)
         if not has_selector:
             draft.ruled_services.add(host.service)
+    if not is_wildcard and not has_selector and draft.external.has(service) and is_root(document):
+        draft.external.common_rules.append(lambda: _add_common_tls(document, draft, service, rule))
     for policy in _all_policies(rule):
         if policy.tls is not None and not any(draft.external.has(host.service) for host in hosts):
             _check_mesh_tls(policy.tls)
         elif policy.tls is not None:
             policy.tls.ignore()
+
+
+def add_common_rules(draft: Draft) -> None:
+    """Add the TLS that rules for the whole mesh give to the hosts of other namespaces' ServiceEntries."""
+    for add_rule in draft.external.common_rules:
+        with reporting_refusal():
+            add_rule()
+
+
+def _add_common_tls(document: Document, draft: Draft, service: str, rule: _Rule) -> None:
+    draft.names, name = document.names, draft.external.by_service[service].host
+    for other, external in list(draft.external.by_service.items()):
+        is_exported = rule.callers is None or external.owner in (rule.callers.namespaces or ())
+        if external.host == name and is_exported and not (other in draft.ruled_services or external.tls):
+            _add_tls(document, draft, describe_host(document, draft, name, other), rule, "")
 
 
 def _read_rule(spec: Fields) -> _Rule:
@@ -164,16 +182,24 @@ def _compose_extensions(
 
 def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: str) -> None:
     """Add the TLS that sidecars open to an external host."""
-    policy = rule.policies[subset]
+    policy, has_tls = rule.policies[subset], bool(draft.external.by_service[host.service].tls)
     for number, item in ((0, policy), *policy.ports):
-        tls = item.tls.copy() if item.tls is not None else None
+        tls = item.copy_tls()
         if tls is None and number and policy.tls is not None:  # A port's policy replaces the host's.
             tls = Fields({}, item.fields.path_of("tls"), document)
-        if tls is not None and rule.callers is not None and rule.callers.labels:
-            document.note(tls.path, "has no counterpart for some callers only")
-        elif tls is not None:
-            originate_tls(document, draft, host.service, tls, number, subset)
-            tls.report_unread()
+        if tls is None:
+            continue
+        if rule.callers is not None and rule.callers.labels:
+            if has_tls or tls.peek("mode") in (None, "DISABLE"):
+                document.note(tls.path, "has no counterpart for some callers only")
+                continue
+            if document.is_earlier:
+                until = "until you change the document or create it again"
+                document.note(tls.path, f"has no counterpart for some callers only: they send plain text {until}")
+                continue
+            document.note(tls.path, "applies to all callers, as it has no counterpart for some only")
+        originate_tls(document, draft, host.service, tls, number, subset)
+        tls.report_unread()
 
 
 def _check_mesh_tls(tls: Fields) -> None:

@@ -38,6 +38,7 @@ class Policy:
     def __init__(self, fields: Fields, is_of_port: bool = False) -> None:
         self.fields = fields
         self.tls = fields.object("tls")
+        self._unread_tls = self.tls.copy() if self.tls is not None else None
         balancer, pool = _section(fields, "loadBalancer"), _section(fields, "connectionPool")
         tcp, http = _section(pool, "tcp"), _section(pool, "http")
         self.load_balancer = _read_balancer(balancer)
@@ -56,6 +57,10 @@ class Policy:
             if not number:
                 raise item.refuse("port.number", "is required")
             self.ports.append((number, Policy(item, is_of_port=True)))
+
+    def copy_tls(self) -> Fields | None:
+        """Return `tls` with all fields unread, so that it can be read for each host."""
+        return self._unread_tls.copy() if self._unread_tls is not None else None
 
     def read_locality_policy(self) -> routing.PrioritizeByLocality | None:
         """Read whether callers prefer nearby instances, which is a setting of a whole service."""
