@@ -111,5 +111,5 @@ def _note_other_namespaces(document: Document, external: ExternalHost) -> None:
     if source not in ("", owner) and not document.names.is_root(source) and not is_root(document):
         document.note("", f"opens TLS to the dialed address and port of {host}, as its ServiceEntry is in {source}")
     if any(port.export_to != [owner] for port in external.ports or ()):
-        advice = f"give its ServiceEntry exportTo ['.'], or move both to {ISTIO_ROOT}"
+        advice = f"move it and its ServiceEntry to {ISTIO_ROOT}, or give that exportTo ['.'] if no other calls it"
         document.note("", f"leaves the calls to {host} from other namespaces than {owner} in plain text: {advice}")
