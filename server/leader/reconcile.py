@@ -363,7 +363,13 @@ class Reconciler:
             item.id.lower() == node_id for item in self._raft.servers
         )
         if is_trusted and catalog.check(member.name, SERF_HEALTH) is not None:
-            release = RegisterRequest(datacenter=self._context.datacenter, node=member.name, address=member.address)
+            release = RegisterRequest(
+                datacenter=self._context.datacenter,
+                node=member.name,
+                address=member.address,
+                tagged_addresses=node.tagged_addresses if node.address == member.address else None,
+                node_meta=node.meta,
+            )
             await propose(self._context, CommandType.REGISTER, release)
 
     async def _is_consul(self, server: ServerInfo) -> bool:

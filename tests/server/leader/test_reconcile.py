@@ -165,6 +165,18 @@ async def test_a_member_of_raft_takes_over_the_restored_node_with_its_name() -> 
     assert (node.id, node.address) == (node_id, MEMBER.address)
 
 
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_a_restored_node_keeps_its_metadata_and_the_addresses_that_still_hold(has_moved: bool) -> None:
+    server, tagged = FakeServer(), {"wan": "192.0.2.1"}
+    address, check = "10.0.0.9" if has_moved else MEMBER.address, serf_check("n1", alive=True)
+    own = {"node": "n1", "id": "c" + NODE_ID[1:], "address": address, "check": check}
+    await server.call("Catalog.Register", **own, tagged_addresses=tagged, node_meta={"rack": "a"})
+    member = dataclasses.replace(MEMBER, tags=client_tags(server.raft.servers[0].id, "dc1", "1.16.4"))
+    await Reconciler(server, server.raft).reconcile_member(member)
+    node = server.store.catalog.node("n1")
+    assert (node.meta["rack"], node.tagged_addresses) == ("a", None if has_moved else tagged)
+
+
 async def test_many_members_are_registered_together_and_each_name_in_order() -> None:
     server = FakeServer()
     members = [
