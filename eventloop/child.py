@@ -22,6 +22,7 @@ import msgspec
 
 from eventloop.admission import CALL_COST, AdmissionQueue, Window
 from eventloop.overload import Resource
+from eventloop.pipes import PipeReader
 from model.errors import Overloaded
 from model.load import LOAD, USAGE, Flow, Usage
 
@@ -153,17 +154,16 @@ async def _run_in_child(loop: asyncio.AbstractEventLoop, question: Callable[[], 
         _run_child(question, write_end)
     os.close(write_end)
     is_finished = False
-    transport = None
+    collector = _Collector()
+    reader = PipeReader(os.fdopen(read_end, "rb", buffering=0), collector)
     try:
-        transport, collector = await loop.connect_read_pipe(_Collector, os.fdopen(read_end, "rb", buffering=0))
         await collector.done
         is_finished = True
     finally:
         if not is_finished:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            if transport is not None:
-                transport.close()
+            reader.close()
         _reap(loop, pid, USAGE.get())
     if not collector.data:
         raise Unanswered(f"the query takes more than {CPU_SECONDS} s of CPU time, or too much memory")

@@ -15,6 +15,7 @@ from typing import IO
 
 from eventloop import open_files
 from eventloop.backoff import Backoff
+from eventloop.pipes import PipeReader
 
 _FIRST_POLL, _LAST_POLL = 0.001, 0.1
 """Seconds between polls for a program's exit. Most programs have exited by the time their output ends."""
@@ -55,7 +56,6 @@ async def run_program(
 
     Unless `wait` has returned within the block, or the program `may_outlive` it, its group is killed at its end.
     """
-    loop = asyncio.get_running_loop()
     process = _start(args, stdin is not None, {**os.environ, **variables} if variables else None)
     program = Program(process)
     with contextlib.ExitStack() as stack:
@@ -63,9 +63,7 @@ async def run_program(
             assert process.stdout is not None
             if process.stdin is not None:
                 stack.callback(_Feeder(process.stdin, stdin or b"").close)
-            protocol = asyncio.StreamReaderProtocol(program.output)
-            transport, _ = await loop.connect_read_pipe(lambda: protocol, process.stdout)
-            stack.callback(transport.close)
+            stack.callback(PipeReader(process.stdout, asyncio.StreamReaderProtocol(program.output)).close)
             yield program
         finally:
             if program.exit_code is None and not may_outlive:
