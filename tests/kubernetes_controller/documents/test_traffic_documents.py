@@ -266,6 +266,18 @@ def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_
     assert remarks == ([] if has_own_rule else [True])
 
 
+def test_a_rule_for_the_whole_mesh_does_not_end_the_mutual_tls_of_another_namespaces_host() -> None:
+    endpoints = "endpoints: [{address: 192.0.2.1, serviceAccount: db}], ports: [{number: 80, protocol: HTTP}]"
+    spec = f"{{hosts: [db.example], location: MESH_INTERNAL, resolution: STATIC, {endpoints}}}"
+    entry = document("ServiceEntry", "shop/db", spec)
+    rule = document("DestinationRule", "istio-system/db", "{host: db.example, trafficPolicy: {tls: {mode: DISABLE}}}")
+    found = compile_offline([entry, rule])
+    gateways = (to_json(item) for key, item in found.entries.items() if key.kind == "terminating-gateway")
+    by_owner = {link["External"]["Owner"]: link["External"] for item in gateways for link in item["Services"]}
+    assert "TLS" not in by_owner["shop"]
+    assert ["keep mutual TLS" in problem.reason for problem in found.problems] == [True]
+
+
 @pytest.mark.parametrize("others", ["", "{kind: Service, group: '', name: web}", "{name: edge}"])
 def test_a_route_of_a_service_entry_is_named(others: str) -> None:
     spec = f"{{parentRefs: [{{kind: ServiceEntry, group: networking.istio.io, name: api}}, {others}], rules: [{{}}]}}"

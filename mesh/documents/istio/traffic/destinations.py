@@ -73,7 +73,14 @@ def _add_common_tls(document: Document, draft: Draft, service: str, rule: _Rule)
     draft.names, name = document.names, draft.external.by_service[service].host
     for other, external in list(draft.external.by_service.items()):
         is_exported = rule.callers is None or external.owner in (rule.callers.namespaces or ())
-        if external.host == name and is_exported and not (other in draft.ruled_services or external.tls):
+        if external.host != name or not is_exported or other in draft.ruled_services or external.tls:
+            continue
+        if any(port.accounts for port in external.ports or ()):
+            reason = f"has no effect on the calls from {external.owner}, which keep mutual TLS by their ServiceEntry"
+            for policy in _all_policies(rule):
+                if policy.tls is not None:
+                    document.note(policy.tls.path, reason)
+        else:
             _add_tls(document, draft, describe_host(document, draft, name, other), rule, "")
 
 
