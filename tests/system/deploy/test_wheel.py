@@ -79,7 +79,8 @@ def test_the_agent_runs_in_a_clean_environment(installed: Path, tmp_path: Path) 
     agent.program = (str(installed / "bin/lictor"),)
     agent.start(cwd=tmp_path, env=ELSEWHERE)
     try:
-        agent.ready()
+        # The environment has no bytecode yet, and other tests may leave the compiler little of a core.
+        agent.until(lambda: agent.json("GET", "/v1/status/leader"), seconds=300)
         page = agent.request("GET", "/ui/")[1].decode()
         scripts = re.findall(r'(?:src|href)="([^"]+\.(?:js|css|svg))"', page)
         assert scripts
