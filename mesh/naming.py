@@ -526,6 +526,11 @@ def destination_cluster(server_name: str) -> str:
     return f"destination.{server_name}"
 
 
+def dialed_tls_cluster(service: ServiceRef, port: int) -> str:
+    """Return the cluster that opens TLS to the dialed address of another namespace's external host."""
+    return f"{PASSTHROUGH_CLUSTER}-tls:{service_label(service.name, service.namespace)}:{port}"
+
+
 def local_authorizer_cluster(address: str, port: int, protocol: str) -> str:
     """Return the name of the cluster of an authorization service on the proxy's host."""
     return f"local_authorizer_{protocol}_{address.replace(':', '-')}_{port}"

@@ -33,7 +33,8 @@ from mesh.documents.selectors import LabelSelector
 from mesh.documents.state import MADE_OF
 from mesh.lookup import bind_lookup
 from mesh.naming import service_label
-from mesh.services.labels import ACCOUNT
+from mesh.policies.selection import meets
+from mesh.services.labels import ACCOUNT, WORKLOAD
 from model.kinds import EntryKind
 from model.names import EntryKey
 from model.structs.workload_policy import LabelRequirement
@@ -213,14 +214,14 @@ class ClusterNames(Names):
     ) -> list[str]:
         """Return the namespace's own services that have Pods with these labels, or select such Pods.
 
-        As in the metadata of instances, the label `ACCOUNT` is a Pod's service account.
+        As in the metadata of instances, the label `ACCOUNT` is a Pod's service account, and `WORKLOAD` what runs it.
         """
         matches, workloads = LabelSelector(labels, expressions).matches, self._workloads.by_namespace.get(namespace, ())
-        if ACCOUNT in labels:
+        if ACCOUNT in labels or WORKLOAD in labels:
             names = {
                 name
                 for name, pod in workloads
-                if matches({**pod.metadata.labels, ACCOUNT: pod.spec.service_account_name})
+                if matches({**pod.metadata.labels, ACCOUNT: pod.spec.service_account_name, WORKLOAD: pod.workload})
             }
         else:
             names = {item.service for item in workloads if matches(item.labels)}
@@ -247,11 +248,12 @@ class ClusterNames(Names):
             is_home = bool(labels) or namespace in (gateway.identity[0], *INGRESS_NAMESPACES)
             return everywhere or (is_home and namespace in gateway.namespaces)
 
-        gateways = [
-            gateway.service
-            for gateway in self._workloads.gateways
-            if not expressions and is_inside(gateway) and labels.items() <= set(gateway.labels)
-        ]
+        def is_selected(gateway: RunningGateway) -> bool:
+            """Istio gives a gateway's Deployment the name of its account."""
+            own = {(WORKLOAD, gateway.identity[1]), *gateway.labels}
+            return labels.items() <= own and all(meets(item, dict(own).get(item.key)) for item in expressions)
+
+        gateways = [item.service for item in self._workloads.gateways if is_inside(item) and is_selected(item)]
         return SelectedWorkloads(sorted(services), sorted(set(gateways)))
 
     def _list_namespaces(self, namespace: str, everywhere: bool) -> set[str]:

@@ -153,7 +153,7 @@ def prepare_pod(
         if decision.switch is not None and decision.switch.mode == AMBIENT and PROXY not in namespace.labels:
             translated[PROXY] = "node"
         elif ISTIO in replacement.meshes and proxies != "node" and not asks_for_grpc(pod):
-            translated |= _merge_metrics(annotations)
+            translated |= _merge_metrics(annotations, warnings)
         annotations = {**translated, **annotations, INJECT: "true"}
         labels[DEFAULTS] = replacement.entry
         if LINKERD in replacement.meshes and {**namespace.annotations, **annotations}.get(IDENTITY_PORTS):
@@ -161,14 +161,21 @@ def prepare_pod(
     return {**raw, "metadata": {**metadata, "annotations": annotations, "labels": labels}}, warnings
 
 
-def _merge_metrics(annotations: dict[str, str]) -> dict[str, str]:
-    """Return the annotations that serve a Pod's own metrics with its proxy's, as Istio does; removes the Pod's."""
+def _merge_metrics(annotations: dict[str, str], warnings: list[str]) -> dict[str, str]:
+    """Return the annotations that serve a Pod's own metrics with its proxy's, as Istio does; removes the Pod's.
+
+    No policy guards the merged metrics. So unlike in Istio, a port or a path is not enough: the Pod has to ask.
+    """
     if annotations.get("prometheus.istio.io/merge-metrics") == "false" or f"{PREFIX}enable-metrics" in annotations:
         return {}
     result = {f"{PREFIX}enable-metrics": "true"}
     scrape = annotations.get(f"{_SCRAPE}scrape")
-    if scrape == "true" or (scrape is None and annotations.keys() & {f"{_SCRAPE}port", f"{_SCRAPE}path"}):
-        annotations.pop(f"{_SCRAPE}scrape", None)
+    if scrape is None and annotations.keys() & {f"{_SCRAPE}port", f"{_SCRAPE}path"}:
+        warnings.append(f"the Pod's own metrics are not merged with its proxy's without {_SCRAPE}scrape: \"true\"")
+        for name in ("port", "path"):  # Otherwise Prometheus would not find the proxy's either.
+            annotations.pop(_SCRAPE + name, None)
+    elif scrape == "true":
+        del annotations[f"{_SCRAPE}scrape"]
         result[f"{PREFIX}enable-metrics-merging"] = "true"
         for name in ("port", "path"):
             if value := annotations.pop(_SCRAPE + name, ""):

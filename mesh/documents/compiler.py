@@ -303,7 +303,7 @@ class _Compilation:
             documents[source, reference] = stored._replace(
                 owner=owner or theirs,
                 is_policy=reference in policies,
-                is_corrected=corrections.is_corrected(source, reference, stored, existing),
+                is_corrected=corrections.is_corrected(source, stored, existing),
             )
 
     def _find_affected(self, previous: GeneratedEntries, generated: GeneratedEntries) -> set[EntryKey]:

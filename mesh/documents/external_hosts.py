@@ -48,6 +48,8 @@ class ExternalHosts:
         """By the namespace and name of a ServiceEntry."""
         self.common_rules: list[Callable[[], None]] = []
         """These add the TLS of rules for the whole mesh, once it is known which namespaces have rules of their own."""
+        self.derived: dict[str, tuple[Document, str]] = {}
+        """For the service of each result of `derive`, the document that needed it, and the service of its source."""
         self.workloads: dict[str, list[Workload]] = {}
         """By namespace."""
         self.selected: set[Document] = set()
@@ -79,13 +81,13 @@ class ExternalHosts:
         own = document.reference.namespace
         candidates = sorted(
             (
-                item
-                for item in self.by_service.values()
+                (service, item)
+                for service, item in self.by_service.items()
                 if covers(item.host, host) and is_host_name(host.removeprefix("*."))
             ),
-            key=lambda item: (item.owner != own, not item.all_namespaces, -len(item.host)),
+            key=lambda pair: (pair[1].owner != own, not pair[1].all_namespaces, -len(pair[1].host)),
         )
-        for source in candidates:
+        for service, source in candidates:
             is_binding = source.all_namespaces or source.owner == own
             ports = [
                 port if is_binding else ExternalPort(number=port.number, protocol=port.protocol, resolution=NONE)
@@ -97,6 +99,7 @@ class ExternalHosts:
             is_everywhere = source.all_namespaces and is_root(document)
             if not is_everywhere:
                 ports = [msgspec.structs.replace(port, export_to=[own]) for port in ports]
+            self.derived[service_of(document, host)] = document, service
             return ExternalHost(
                 host=host, ports=ports, owner=own, source=source.source or source.owner, all_namespaces=is_everywhere
             )

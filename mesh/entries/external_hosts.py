@@ -4,13 +4,15 @@ import ipaddress
 import re
 
 from model.errors import RpcError
-from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort
+from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort, ExternalTLS
 
 TLS = "tls"
 """The protocol of a port whose callers use TLS themselves, and name the host by SNI."""
 PROTOCOLS = ("http", "http2", "grpc", TLS, "tcp")
 NONE, STATIC, DNS, DNS_ROUND_ROBIN = RESOLUTIONS = "none", "static", "dns", "dns-round-robin"
 MAX_PORTS = 100
+SHARED_PORT = 80
+"""The port at which any call can be taken for HTTP. So reading its `Host` disturbs no call to another host."""
 _LABEL = "[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 _MAX_PATH_BYTES = 107
@@ -31,6 +33,25 @@ def is_host_name(text: str) -> bool:
 def covers(pattern: str, host: str) -> bool:
     """Return whether a host name or a wildcard (`*`, `*.example.com`) includes another."""
     return pattern == host or (pattern.startswith("*") and host.endswith(pattern[1:]))
+
+
+def find_tls(external: ExternalHost, port: ExternalPort, subset: str = "") -> ExternalTLS:
+    """Return the most specific setting for the calls to a port and a subset; of equal ones, the last."""
+    settings = {(item.subset, item.port): item for item in external.tls or ()}
+    keys = ((name, number) for name in (subset, "") for number in (port.number, 0))
+    return next((settings[key] for key in keys if key in settings), ExternalTLS("mesh" if port.accounts else "none"))
+
+
+def lend_tls(external: ExternalHost, port: ExternalPort) -> ExternalTLS | None:
+    """Return the TLS with which other namespaces than a host's owner call the address that they dialed, if any.
+
+    The owner does not choose the server name: at an address that many sites share, it would choose the receiver.
+    """
+    setting = find_tls(external, port)
+    if port.protocol == TLS or setting.mode == "none" or setting not in (external.tls or ()):
+        return None
+    names = setting.subject_alt_names or port.subject_alt_names or ([setting.sni] if setting.sni else None)
+    return ExternalTLS(setting.mode, subject_alt_names=names)
 
 
 def parse_network(text: str) -> Network | None:

@@ -61,6 +61,11 @@ class Plugin(Arguments, frozen=True):
         return self.url.startswith("http") and bool(self.sha256)
 
     @property
+    def reads_inbound_requests(self) -> bool:
+        """Whether it is for HTTP, and for some calls to its service."""
+        return self.protocol == "http" and (not self.match or any(item.listener != "outbound" for item in self.match))
+
+    @property
     def label(self) -> str:
         """Its name, and its URL without the query, which may be a signature."""
         source = re.split("[?#]", self.url)[0][:300]

@@ -23,6 +23,8 @@ CONTAINER_PORTS = "k8s-ports"
 """The named ports of a Pod's containers, such as `grpc=8080,admin=9990`."""
 APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
 """The labels that name an application."""
+CANONICAL_NAME, CANONICAL_REVISION = "service.istio.io/canonical-name", "service.istio.io/canonical-revision"
+"""Istio's labels for a Pod's application and its version."""
 _KEY = re.compile(r"(?!consul-)[A-Za-z0-9_-]{1,128}")
 
 

@@ -10,7 +10,16 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from mesh import naming
-from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID, SYNTHETIC, WORKLOAD, metadata_key
+from mesh.services.labels import (
+    ACCOUNT,
+    CANONICAL_NAME,
+    CANONICAL_REVISION,
+    KUBERNETES_NAMESPACE,
+    POD_UID,
+    SYNTHETIC,
+    WORKLOAD,
+    metadata_key,
+)
 from mesh.services.metadata import EXPOSES_SERVERS
 from mesh.services.pod_addresses import OPEN_PORTS, has_pod_address, list_ports, owns_pod_address
 from mesh.services.ports import find_port_number
@@ -36,8 +45,8 @@ MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
 _WORKLOAD_KEYS = (
     *(WORKLOAD, KUBERNETES_NAMESPACE, ACCOUNT, "app", "version"),
-    *map(metadata_key, ("service.istio.io/canonical-name", "app.kubernetes.io/name")),
-    *map(metadata_key, ("service.istio.io/canonical-revision", "app.kubernetes.io/version")),
+    *map(metadata_key, (CANONICAL_NAME, "app.kubernetes.io/name")),
+    *map(metadata_key, (CANONICAL_REVISION, "app.kubernetes.io/version")),
 )
 
 

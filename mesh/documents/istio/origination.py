@@ -1,25 +1,52 @@
 """The TLS that sidecars open to the hosts of a ServiceEntry, by a DestinationRule or a BackendTLSPolicy."""
 
+from collections.abc import Sequence
+
 import msgspec
 
-from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
+from mesh.chains import L7_PROTOCOLS
+from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields, reporting_refusal
 from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
-from mesh.entries.external_hosts import is_host_name
-from model.structs.config_entries import ExternalHost, ExternalTLS
+from mesh.entries.external_hosts import SHARED_PORT, TLS, find_tls, is_host_name, lend_tls
+from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
+_STRENGTHS = {"none": 0, "insecure": 1, "simple": 2, "mesh": 2}
 _CLOSED = ExternalTLS(mode="simple", subject_alt_names=["unsupported-tls.invalid"])
 """No authority certifies a name in `invalid`, so every handshake fails."""
 
 
 def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, port: int = 0, subset: str = "") -> None:
     """Add the `tls` of a DestinationRule for an external host, or for one of its ports or subsets."""
-    external = draft.external.by_service[service]
+    setting = _read_setting(document, draft.external.by_service[service], tls)
+    _add(document, draft, service, msgspec.structs.replace(setting, port=port, subset=subset))
+
+
+def strengthen_tls(
+    document: Document, draft: Draft, service: str, tls: Fields, port: int, subset: str, earlier: ExternalHost
+) -> None:
+    """Add the `tls` of a rule for some callers. It is for all of them, wherever the `earlier` host has weaker TLS."""
+    setting = _read_setting(document, earlier, tls)
+    subsets = [subset] if subset else list(dict.fromkeys(("", *(item.subset for item in earlier.tls or ()))))
+    weaker = [
+        msgspec.structs.replace(setting, port=item.number, subset=name)
+        for item in earlier.ports or ()
+        for name in subsets
+        if port in (0, item.number) and _STRENGTHS[find_tls(earlier, item, name).mode] < _STRENGTHS[setting.mode]
+    ]
+    if weaker:
+        document.note(tls.path, "applies to all callers, as it has no counterpart for some only")
+        _add(document, draft, service, *weaker)
+    else:
+        document.note(tls.path, "has no counterpart for some callers only: they use the TLS that all others use")
+
+
+def _read_setting(document: Document, external: ExternalHost, tls: Fields) -> ExternalTLS:
     try:
         setting = _read_rule(tls, external.host)
     except DocumentRefused as refusal:
@@ -27,7 +54,7 @@ def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, p
         tls.ignore()
     if setting.mode == "mesh":
         note_east_west(document, tls.path_of("mode"), external.ports or ())
-    _add(document, draft, service, msgspec.structs.replace(setting, port=port, subset=subset))
+    return setting
 
 
 def _read_rule(tls: Fields, host: str) -> ExternalTLS:
@@ -98,18 +125,62 @@ def _close(document: Document, refusal: DocumentRefused) -> ExternalTLS:
     return _CLOSED
 
 
-def _add(document: Document, draft: Draft, service: str, setting: ExternalTLS) -> None:
+def _add(document: Document, draft: Draft, service: str, *settings: ExternalTLS) -> None:
     external = draft.external.by_service[service]
-    draft.add_external_host(document, service, msgspec.structs.replace(external, tls=[*(external.tls or ()), setting]))
-    if setting.mode != "none" and not external.all_namespaces:
-        _note_other_namespaces(document, external)
+    external = msgspec.structs.replace(external, tls=[*(external.tls or ()), *settings])
+    draft.add_external_host(document, service, external)
+    if settings[0].mode != "none" and not external.all_namespaces:
+        _note_other_namespaces(document, external, settings)
 
 
-def _note_other_namespaces(document: Document, external: ExternalHost) -> None:
+def _note_other_namespaces(document: Document, external: ExternalHost, settings: Sequence[ExternalTLS]) -> None:
     """Report the limits of TLS for a host whose ServiceEntry decides only about the calls of its own namespace."""
     host, owner, source = external.host, external.owner, external.source
     if source not in ("", owner) and not document.names.is_root(source) and not is_root(document):
         document.note("", f"opens TLS to the dialed address and port of {host}, as its ServiceEntry is in {source}")
-    if any(port.export_to != [owner] for port in external.ports or ()):
+    numbers = {setting.port for setting in settings}
+    plain = [
+        str(port.number)
+        for port in external.ports or ()
+        if port.export_to != [owner] and numbers & {0, port.number} and not _is_encrypted_for_others(document, port)
+    ]
+    if plain:
+        calls = f"the calls to port {', '.join(plain)} of {host} from other namespaces than {owner}"
         advice = f"move it and its ServiceEntry to {ISTIO_ROOT}, or give that exportTo ['.'] if no other calls it"
-        document.note("", f"leaves the calls to {host} from other namespaces than {owner} in plain text: {advice}")
+        document.note("", f"leaves {calls} in plain text, unless they have REGISTRY_ONLY: {advice}")
+
+
+def _is_encrypted_for_others(document: Document, port: ExternalPort) -> bool:
+    is_shared = port.number == SHARED_PORT and port.protocol in L7_PROTOCOLS
+    return port.protocol == TLS or (is_shared and document.names.replaces("istio"))
+
+
+def inherit_tls(draft: Draft) -> None:
+    """Give the hosts that were derived for routes, and have no rule of their own, the TLS of their sources."""
+    for service, (document, source) in draft.external.derived.items():
+        external, original = draft.external.by_service[service], draft.external.by_service[source]
+        if service in draft.ruled_services or external.tls:
+            continue
+        if original.all_namespaces or original.owner == external.owner:
+            settings = [setting for setting in original.tls or () if not setting.subset]
+            external = msgspec.structs.replace(external, tls=settings)
+        else:
+            external = _borrow_tls(external, original)
+        if external.tls:
+            draft.names = document.names
+            with reporting_refusal():
+                draft.add_external_host(document, service, external)
+
+
+def _borrow_tls(external: ExternalHost, original: ExternalHost) -> ExternalHost:
+    """Return a host with the TLS that another namespace lends, and with the ports to which that TLS leads."""
+    offered = {port.number: port for port in original.ports or ()}
+    ports, settings = [], []
+    for port in external.ports or ():
+        setting = lend_tls(original, offered[port.number]) if port.number in offered else None
+        if setting is None:
+            ports.append(port)
+        else:
+            ports.append(msgspec.structs.replace(port, target_port=offered[port.number].target_port))
+            settings.append(msgspec.structs.replace(setting, port=port.number))
+    return msgspec.structs.replace(external, ports=ports, tls=settings)

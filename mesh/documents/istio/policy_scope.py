@@ -5,15 +5,14 @@ from typing import NamedTuple
 
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.istio.added_labels import list_matches
 from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, SelectedWorkloads
 from mesh.documents.policies.callers import list_ingress_gateways
-from mesh.documents.policies.scope import PolicyTargets, select_labels, select_services
+from mesh.documents.policies.scope import PolicyTargets, join_targets, select_labels, select_services
 from mesh.intentions import WILDCARD
 
 _GATEWAY_LABELS = {"Gateway": GATEWAY_LABEL, "GatewayClass": GATEWAY_CLASS_LABEL}
 _WAYPOINT_CLASS = "istio-waypoint"
-_ADDED_BY_ISTIO = ("service.istio.io/canonical-", "security.istio.io/tlsMode")
-"""The prefixes of the labels that Istio's injector adds."""
 
 
 class Target(NamedTuple):
@@ -62,11 +61,16 @@ def _parse_target(target: Fields) -> Target:
 
 
 def resolve_selector(
-    document: Document, draft: Draft, selector: TargetSelector, reaches_others: bool = True
+    document: Document,
+    draft: Draft,
+    selector: TargetSelector,
+    reaches_others: bool = True,
+    only_restricts: bool = False,
 ) -> PolicyTargets:
     """Return the proxies that a document applies to. Raises DocumentRefused.
 
     With `reaches_others`, labels in Istio's root namespace match the Pods of all namespaces.
+    `only_restricts`: whether the document allows no call that would be refused without it.
     """
     labels, targets = selector
     if targets:
@@ -78,16 +82,14 @@ def resolve_selector(
         return select_services(services)._replace(gateways=gateways)
     if labels and labels.items() <= INGRESS_LABELS and not draft.names.in_kubernetes:
         return PolicyTargets(gateways=list_ingress_gateways(draft))
-    is_root = document.reference.namespace == ISTIO_ROOT
-    scope = select_labels(document, labels, everywhere=is_root and (reaches_others or not labels))
+    everywhere = document.reference.namespace == ISTIO_ROOT and (reaches_others or not labels)
+    matches = list_matches(document, "spec.selector.matchLabels", labels, only_restricts)
+    scope = join_targets([select_labels(document, *match, everywhere) for match in matches])
     defined = draft.definitions.gateway_selectors.items() if labels and not draft.names.in_kubernetes else ()
     if gateways := [name for name, theirs in defined if all(theirs.get(key) == labels[key] for key in labels)]:
         return scope._replace(gateways=gateways)
     if labels and draft.names.in_kubernetes and not scope.services and not scope.gateways:
-        reason = "has no effect: no Pod in the mesh has all of these labels"
-        if added := next((label for label in labels if label.startswith(_ADDED_BY_ISTIO)), ""):
-            reason += f"; unlike Istio, lictor does not add {added} to Pods, so put it into their templates"
-        document.note("spec.selector.matchLabels", reason)
+        document.note("spec.selector.matchLabels", "has no effect: no Pod in the mesh has all of these labels")
     return scope
 
 

@@ -40,12 +40,14 @@ def _read_spec(document: Document) -> Fields:
     return document.fields.object("spec") or Fields({}, "spec", document)
 
 
-def _resolve_scope(document: Document, draft: Draft, selector: TargetSelector | None) -> PolicyTargets:
+def _resolve_scope(
+    document: Document, draft: Draft, selector: TargetSelector | None, only_restricts: bool
+) -> PolicyTargets:
     """Return the proxies of a selector; if it could not be read, all that it may mean.
 
     Those of a whole namespace include its gateways only if lictor replaces Istio: earlier releases left them alone.
     """
-    scope = resolve_selector(document, draft, selector or TargetSelector())
+    scope = resolve_selector(document, draft, selector or TargetSelector(), only_restricts=only_restricts)
     if selector is None or scope.selects or not scope.gateways or document.names.replaces("istio"):
         return scope
     document.note("", f"has no selector, so it applies to {', '.join(scope.gateways[:5])} only with -replace=istio")
@@ -88,7 +90,7 @@ def _parse_authorization(document: Document, fallback: Fallback[AuthorizationPol
 
 
 def _resolve_authorization(document: Document, draft: Draft, policy: AuthorizationPolicy) -> ResolvedPolicies:
-    scope = _resolve_scope(document, draft, policy.selector)
+    scope = _resolve_scope(document, draft, policy.selector, only_restricts=policy.action != "allow")
     authorization = _resolve_action(document, draft, policy)
     rules = [normalize_rule(document, draft, rule) for rule in policy.rules]
 
@@ -169,7 +171,8 @@ def _read_port_modes(spec: Fields) -> dict[str, str]:
 
 
 def _resolve_peer_authentication(document: Document, draft: Draft, peer: PeerAuthentication) -> ResolvedPolicies:
-    scope = resolve_selector(document, draft, peer.selector, reaches_others=False)
+    is_strict = {peer.mode, *peer.ports.values()} == {"STRICT"}
+    scope = resolve_selector(document, draft, peer.selector, reaches_others=False, only_restricts=is_strict)
     if scope.gateways and scope.selects:
         document.note("spec.selector", "has no effect on gateways, whose listeners define their TLS")
     by_port = {port: MODES[mode] for port, mode in peer.ports.items()}
@@ -213,7 +216,8 @@ def _parse_request_authentication(
 def _resolve_request_authentication(
     document: Document, draft: Draft, request: RequestAuthentication
 ) -> ResolvedPolicies:
-    scope, namespace = _resolve_scope(document, draft, request.selector), document.reference.namespace
+    scope = _resolve_scope(document, draft, request.selector, only_restricts=request.providers is None)
+    namespace = document.reference.namespace
     if request.providers is None:
         return ResolvedPolicies([(scope, WorkloadPolicyConfigEntry(PolicyAuthorization("deny", rules=[PolicyRule()])))])
     providers = [replace(item, name=draft.names.provider(namespace, item.name)) for item, _ in request.providers]

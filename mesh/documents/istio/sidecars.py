@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from mesh import naming
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.istio.added_labels import PodMatch, list_matches
 from mesh.documents.names import ISTIO_ROOT, catalog_service
 from mesh.entries.external_hosts import covers, is_host_name
 from mesh.policies.selection import ALLOW_ANY, ANY_POD, REGISTRY_ONLY
@@ -37,24 +38,27 @@ def translate_sidecar(document: Document, draft: Draft) -> None:
         hosts=list(dict.fromkeys(services)) or ([_NOTHING] if listeners else None),
         outbound_policy=_read_outbound_policy(spec),
     )
-    entry = WorkloadPolicyConfigEntry(
-        kind=EntryKind.WORKLOAD_POLICY,
-        name=f"sidecar.{name}.{namespace}",
-        namespace="" if is_default else stored(draft.names.namespace(namespace)),
-        selector=_select(draft, namespace, labels),
-        egress=egress,
-    )
-    draft.add(document, entry)
+    matches = list_matches(document, "spec.workloadSelector.labels", labels, only_restricts=False)
+    for number, match in enumerate(matches, 1):
+        entry = WorkloadPolicyConfigEntry(
+            kind=EntryKind.WORKLOAD_POLICY,
+            name=f"sidecar.{name}.{namespace}" if number == 1 else f"sidecar-{number}.{name}.{namespace}",
+            namespace="" if is_default else stored(draft.names.namespace(namespace)),
+            selector=_select(draft, namespace, match),
+            egress=egress,
+        )
+        draft.add(document, entry)
 
 
-def _select(draft: Draft, namespace: str, labels: dict[str, str]) -> WorkloadSelector:
+def _select(draft: Draft, namespace: str, match: PodMatch) -> WorkloadSelector:
     in_kubernetes = draft.names.in_kubernetes
-    if namespace == ISTIO_ROOT and not labels:
+    labels, expressions = dict(match.labels) or None, list(match.expressions) or None
+    if namespace == ISTIO_ROOT and not (labels or expressions):
         return WorkloadSelector(all_namespaces=True, kubernetes_namespace=ANY_POD if in_kubernetes else "")
     if in_kubernetes:
-        return WorkloadSelector(kubernetes_namespace=namespace, labels=labels or None)
-    if labels or namespace == DEFAULT_NAMESPACE:
-        return WorkloadSelector(labels=labels or None)
+        return WorkloadSelector(kubernetes_namespace=namespace, labels=labels, expressions=expressions)
+    if labels or expressions or namespace == DEFAULT_NAMESPACE:
+        return WorkloadSelector(labels=labels, expressions=expressions)
     return WorkloadSelector(all_namespaces=True, kubernetes_namespace=namespace)  # Only Pods have that namespace.
 
 
@@ -64,7 +68,7 @@ def add_outbound_default(document: Document, draft: Draft, settings: Fields) -> 
         entry = WorkloadPolicyConfigEntry(
             kind=EntryKind.WORKLOAD_POLICY,
             name=f"outbound.{document.reference.name}.{document.reference.kind.lower()}",
-            selector=_select(draft, ISTIO_ROOT, {}),
+            selector=_select(draft, ISTIO_ROOT, PodMatch({})),
             is_default=True,
             egress=PolicyEgress(outbound_policy=REGISTRY_ONLY),
         )

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from mesh.documents.document import Document
 from mesh.intentions import WILDCARD
 from mesh.naming import split_label
@@ -87,6 +89,25 @@ def select_labels(
         **conditions,  # type: ignore[arg-type]
     )
     return PolicyTargets([("" if everywhere else names.namespace(namespace), selector)], services, gateways)
+
+
+def join_targets(parts: Sequence[PolicyTargets]) -> PolicyTargets:
+    """Return the scope of some results of `select_labels` that have no Pod in common.
+
+    Only the first selector lists the services on hosts, so that no proxy gets a policy twice.
+    """
+    if len(parts) == 1:
+        return parts[0]
+    (namespace, first), *others = selectors = [item for part in parts for item in part.selectors]
+    hosts = list(dict.fromkeys(host for _, selector in selectors for host in selector.hosts or ()))
+    return PolicyTargets(
+        [
+            (namespace, replace(first, hosts=hosts or None)),
+            *((namespace, replace(selector, hosts=None)) for namespace, selector in others),
+        ],
+        list(dict.fromkeys(name for part in parts for name in part.services)),
+        list(dict.fromkeys(name for part in parts for name in part.gateways)),
+    )
 
 
 def select_services(services: Sequence[str]) -> PolicyTargets:

@@ -2,7 +2,8 @@
 
 An address, a name or a whole port belongs to the first that claims it: a `Destination` behind a terminating gateway,
 then the external hosts of the proxy's own namespace, then those for all namespaces. The hosts of other namespaces only
-let connections pass that would be refused, to where the caller has dialed.
+let connections pass that would be refused, to where the caller has dialed, and with the TLS that their rules ask for.
+Pods that have come from another mesh also use that TLS for port 80 where all connections pass, as they did there.
 """
 
 from collections.abc import Iterator, Sequence, Set
@@ -11,14 +12,15 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS
-from mesh.entries.external_hosts import TLS, Network, covers, parse_network, port_name
+from mesh.entries.external_hosts import SHARED_PORT, TLS, Network, covers, lend_tls, parse_network, port_name
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.snapshot.calls.callers import IsMoved
 from mesh.snapshot.dependencies import Defaults, Endpoints
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.egress.gateway_names import choose_server_name
-from mesh.snapshot.egress.hosts import is_binding, require_hosts
+from mesh.snapshot.egress.hosts import ExternalCall, dialed_cluster, is_binding, require_hosts
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
@@ -27,9 +29,10 @@ from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, chain_traffic
 from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
-from model.structs.config_entries import ExternalHost, ExternalPort
+from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
 _HTTPS_PORT = 443
+_PLAIN = ExternalTLS("none")
 
 
 def passthrough_chain(draft: Draft) -> FilterChain:
@@ -40,7 +43,11 @@ def passthrough_chain(draft: Draft) -> FilterChain:
 
 def _passthrough_routes(draft: Draft) -> tuple[Route, ...]:
     draft.add_cluster(Cluster(PASSTHROUGH_HTTP_CLUSTER, discovery="original-destination", protocol="downstream"))
-    return (Route((WeightedCluster(PASSTHROUGH_HTTP_CLUSTER),), RequestMatch(path_prefix="/"), timeout=0),)
+    return _route_all(PASSTHROUGH_HTTP_CLUSTER)
+
+
+def _route_all(cluster: str) -> tuple[Route, ...]:
+    return (Route((WeightedCluster(cluster),), RequestMatch(path_prefix="/"), timeout=0),)
 
 
 def _destination(external: ExternalHost) -> ServiceRef:
@@ -117,10 +124,14 @@ class EgressChains:
         for service, external, port in visible:
             if is_binding(external, draft.is_home):
                 self._add_host(service, external, port)
-        if not self._scope.passes_through:
-            self._open_hosts(
-                [(item.host, port) for _, item, port in visible if not is_binding(item, draft.is_home)], mesh_ports
-            )
+        foreign = [
+            ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
+            for service, external, port in visible
+            if not is_binding(external, draft.is_home)
+        ]
+        if self._scope.passes_through:
+            foreign = list(filter(self._is_encrypted_after_move, foreign))
+        self._open_hosts(sorted(foreign, key=lambda call: call.tls is _PLAIN), mesh_ports)
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
     def _port(self, number: int) -> _Port:
@@ -207,22 +218,39 @@ class EgressChains:
             dependency = msgspec.structs.replace(dependency, port="")
         return chain_traffic(draft, dependency, self._trust_domain, UpstreamOptions(dialed=port.number))
 
-    def _open_hosts(self, hosts: Sequence[tuple[str, ExternalPort]], mesh_ports: Set[int]) -> None:
+    def _is_encrypted_after_move(self, call: ExternalCall) -> bool:
+        """Return whether another namespace's TLS applies to calls that would pass without its host, too."""
+        is_shared = call.port.number == SHARED_PORT and self._draft.protocol(call.port.protocol) != "tcp"
+        return call.tls is not _PLAIN and is_shared and self._draft.ask(IsMoved())
+
+    def _add_encrypting_cluster(self, call: ExternalCall) -> str:
+        """Add the cluster for a call with TLS, and return its name; "" for a call without."""
+        if call.tls is _PLAIN:
+            return ""
+        cluster = dialed_cluster(self._draft, call, self._trust_domain)
+        self._draft.add_cluster(cluster)
+        return cluster.name
+
+    def _open_hosts(self, calls: Sequence[ExternalCall], mesh_ports: Set[int]) -> None:
         """Let connections to the hosts of other namespaces pass, unless they may be meant for one that is claimed."""
         draft = self._draft
         names = {number: [*port.domains, *port.server_names] for number, port in self._ports.items()}
         networks = {number: list(port.networks) for number, port in self._ports.items()}
         has_fallback = {number for number, port in self._ports.items() if port.fallback is not None}
-        for host, port in hosts:
-            number = port.number
+        for call in calls:
+            host, port, number = call.host.host, call.port, call.port.number
             if number in has_fallback or any(covers(name, host) for name in names.get(number, ())):
                 continue
+            cluster = self._add_encrypting_cluster(call)
             if draft.protocol(port.protocol) != "tcp":
-                self._port(number).add_host(host, [host, *(port.addresses or ())], _passthrough_routes(draft))
+                routes = _route_all(cluster) if cluster else _passthrough_routes(draft)
+                self._port(number).add_host(host, [host, *(port.addresses or ())], routes)
                 continue
             if port.protocol == TLS and number in mesh_ports and number != _HTTPS_PORT:
                 continue  # Waiting for a handshake would delay the services whose servers speak first.
             chain, claimed = passthrough_chain(draft), networks.get(number, ())
+            if cluster:
+                chain = msgspec.structs.replace(chain, proxy=TcpProxy((WeightedCluster(cluster),)))
             blocks = [block for block in map(parse_network, port.addresses or ()) if block and not names.get(number)]
             free = [str(block) for block in blocks if not any(block.overlaps(other) for other in claimed)]
             if free or not port.addresses or port.protocol == TLS:

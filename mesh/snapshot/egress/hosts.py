@@ -6,7 +6,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from mesh import naming
-from mesh.entries.external_hosts import DNS_ROUND_ROBIN, NONE, STATIC, port_name
+from mesh.entries.external_hosts import DNS_ROUND_ROBIN, NONE, STATIC, find_tls, port_name
 from mesh.gateways.links import WILDCARD
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
@@ -89,6 +89,22 @@ class ExternalTarget(NamedTuple):
     dialed: int
 
 
+class ExternalCall(NamedTuple):
+    """A port of an external host with the host's service, and the TLS with which a proxy calls it, if any."""
+
+    service: ServiceRef
+    host: ExternalHost
+    port: ExternalPort
+    tls: ExternalTLS
+
+
+def dialed_cluster(draft: Draft, call: ExternalCall, trust_domain: str) -> Cluster:
+    """Return the cluster that opens TLS to the address that a caller has dialed, at the port's target."""
+    name, protocol = naming.dialed_tls_cluster(call.service, call.port.number), draft.protocol(call.port.protocol)
+    cluster = Cluster(name, discovery="original-destination", protocol=protocol, port=call.port.target_port)
+    return msgspec.structs.replace(cluster, tls=_client_tls(draft, call, cluster, trust_domain))
+
+
 def external_cluster(draft: Draft, cluster: Cluster, called: ExternalTarget, trust_domain: str) -> Cluster:
     """Return a service's cluster with the endpoints and the TLS of its external host."""
     external, target, port, dialed = called
@@ -99,7 +115,8 @@ def external_cluster(draft: Draft, cluster: Cluster, called: ExternalTarget, tru
         draft.add_problem(f"{external.host} has no port {port}")
         return msgspec.structs.replace(cluster, discovery="static", tls=None)
     found = found or ports[0]
-    tls = _client_tls(draft, external, found, target, cluster, trust_domain)
+    setting = find_tls(external, found, target.service_subset)
+    tls = _client_tls(draft, ExternalCall(target.service_ref, external, found, setting), cluster, trust_domain)
     cluster = msgspec.structs.replace(cluster, tls=tls, last_resort=True, is_external=True)
     number = found.target_port or found.number
     if found.resolution == NONE and dialed:
@@ -142,22 +159,14 @@ def _is_remote(draft: Draft, external: ExternalHost, endpoint: Endpoint, has_tls
     return False
 
 
-def _client_tls(
-    draft: Draft, external: ExternalHost, port: ExternalPort, target: DiscoveryTarget, cluster: Cluster, domain: str
-) -> ClientTls | None:
-    """Return the TLS by the most specific setting for a port and a subset."""
-    settings = {(item.subset, item.port): item for item in external.tls or ()}
-    keys = ((subset, number) for subset in (target.service_subset, "") for number in (port.number, 0))
-    tls = next(
-        (settings[key] for key in keys if key in settings), ExternalTLS(mode="mesh" if port.accounts else "none")
-    )
+def _client_tls(draft: Draft, call: ExternalCall, cluster: Cluster, domain: str) -> ClientTls | None:
+    own, (_, external, port, tls) = call.service.namespace, call
     names = tuple(tls.subject_alt_names or port.subject_alt_names or ())
     if tls.mode == "none":
         return None
     if tls.mode == "mesh":
         datacenter, identities = draft.datacenter, list(names)
         accounts = [account.rpartition("/")[::2] for account in port.accounts or ()]
-        own = target.service_ref.namespace
         for namespace, account in accounts if not tls.subject_alt_names else ():  # On a host it is the service's name.
             service = naming.service_uri(ServiceRef(account, own), datacenter, domain)
             identities += (naming.account_uri(namespace, account), service)

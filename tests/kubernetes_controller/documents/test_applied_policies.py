@@ -330,6 +330,8 @@ def with_gateway(path: str, spec: str, is_shared: bool = False) -> tuple[Written
         ("istio-system/a", f"{INGRESS}, {NO_POSTS}", False),
         ("istio-system/a", f"{INGRESS}, action: DENY, rules: [{{to: [{{operation: {{ports: ['8080']}}}}]}}]", False),
         ("shop/a", INGRESS, False),
+        ("shop/a", "selector: {matchLabels: {service.istio.io/canonical-name: istio-ingressgateway}}", False),
+        ("shop/a", "selector: {matchLabels: {security.istio.io/tlsMode: istio}}", True),
         ("shop/a", f"{INGRESS}, rules: [{{}}]", True),
         ("shop/a", NO_POSTS, True),
         ("team/a", INGRESS, True),

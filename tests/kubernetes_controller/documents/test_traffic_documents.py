@@ -6,6 +6,7 @@ import pytest
 import yaml
 
 from kubernetes_controller.documents.offline import compile_offline
+from mesh.entries.external_hosts import find_tls
 from mesh.policies.selection import Workload, outbound_policy, select
 from model.go.json import to_json
 from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
@@ -249,14 +250,30 @@ def test_calls_whose_tls_has_no_counterpart_do_not_leave_in_plain_text(item, fie
 SIMPLE = "host: api.example.com, trafficPolicy: {tls: {mode: SIMPLE}}"
 
 
-def test_tls_for_some_callers_applies_to_all() -> None:
-    rule = document("DestinationRule", "shop/api", f"{{{SIMPLE}, workloadSelector: {{matchLabels: {{app: web}}}}}}")
-    assert originated(rule, "spec.trafficPolicy.tls") == [{"Mode": "simple"}]
+@pytest.mark.parametrize(
+    ("common", "modes"),
+    [
+        ("{}", ["simple", "simple"]),
+        ("{tls: {mode: DISABLE}}", ["simple", "simple"]),
+        ("{portLevelSettings: [{port: {number: 80}, tls: {mode: DISABLE}}]}", ["simple", "simple"]),
+        ("{portLevelSettings: [{port: {number: 443}, tls: {mode: ISTIO_MUTUAL}}]}", ["simple", "mesh"]),
+        ("{tls: {mode: SIMPLE, insecureSkipVerify: true}}", ["simple", "simple"]),
+        ("{tls: {mode: ISTIO_MUTUAL}}", ["mesh", "mesh"]),
+    ],
+)
+def test_tls_for_some_callers_applies_wherever_all_have_weaker(common, modes) -> None:
+    rule = document("DestinationRule", "shop/some", f"{{{SIMPLE}, workloadSelector: {{matchLabels: {{app: web}}}}}}")
+    other = document("DestinationRule", "shop/all", f"{{host: api.example.com, trafficPolicy: {common}}}")
+    found = compile_offline([document("ServiceEntry", "shop/api", API), rule, other])
+    (gateway,) = (entry for key, entry in found.entries.items() if key.kind == "terminating-gateway")
+    external = gateway.services[0].external
+    assert [find_tls(external, port).mode for port in external.ports] == modes
+    assert [problem.field for problem in found.problems] == ["spec.trafficPolicy.tls"]
 
 
 @pytest.mark.parametrize(("has_own_rule", "expected"), [(False, [{"Mode": "simple"}]), (True, None)])
 def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_rule, expected) -> None:
-    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", ""))
+    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", "").replace("80", "8080"))
     own = [document("DestinationRule", "shop/api", "{host: api.example.com}")] * has_own_rule
     found = compile_offline([entry, document("DestinationRule", "istio-system/api", f"{{{SIMPLE}}}"), *own])
     gateways = (to_json(item) for key, item in found.entries.items() if key.kind == "terminating-gateway")
@@ -322,7 +339,7 @@ def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
     spec = f"{{hosts: [web.shop.global], location: MESH_INTERNAL, resolution: STATIC, {ports}}}"
     rule = document("DestinationRule", "shop/it", "{host: web.shop.global, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}")
     compiled(
-        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "", "spec.endpoints")
+        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
     )
 
 

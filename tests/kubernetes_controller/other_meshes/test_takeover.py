@@ -106,10 +106,13 @@ def test_two_meshes_never_inject_into_one_pod(injection, container):
     assert not response["allowed"] and "both lictor and" in response["status"]["message"]
 
 
-def test_a_path_for_prometheus_without_scraping_is_merged_too():
-    injected, _ = admit(pod((), {"prometheus.io/path": "/stats/prometheus"}), BOTH, Metadata(labels=ENABLED))
-    assert injected["metadata"]["annotations"]["prometheus.io/path"] == "/metrics"
-    assert injected["metadata"]["annotations"]["consul.hashicorp.com/service-metrics-path"] == "/stats/prometheus"
+def test_a_path_for_prometheus_alone_offers_only_the_metrics_of_the_proxy():
+    namespace = Metadata(labels=ENABLED)
+    injected, [warning] = admit(pod((), {"prometheus.io/path": "/stats/prometheus"}), BOTH, namespace)
+    annotations = injected["metadata"]["annotations"]
+    assert (annotations["prometheus.io/port"], annotations["prometheus.io/path"]) == ("20200", "/metrics")
+    assert "-service-metrics" not in str(injected["spec"])
+    assert 'without prometheus.io/scrape: "true"' in warning
 
 
 def test_settings_of_other_meshes_reach_the_containers_or_are_reported():

@@ -57,9 +57,9 @@ class World:
             mesh.envoy("web", "-host")
         self.settles(200)
 
-    def write(self, *plugins):
+    def write(self, *plugins, protocol="http"):
         extensions = [{"Name": "lictor/plugin", "Arguments": item} for item in plugins]
-        entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "EnvoyExtensions": extensions}
+        entry = {"Kind": "service-defaults", "Name": "web", "Protocol": protocol, "EnvoyExtensions": extensions}
         self.agent.json("PUT", "/v1/config", entry)
 
     def ask(self):
@@ -106,6 +106,16 @@ def world(running):
     running.write()
     running.settles(200)
     return running
+
+
+def test_a_plugin_for_requests_closes_a_service_without_http(world):
+    world.store.publish(409)
+    plugin = world.store.describe(409, True)
+    world.write(plugin, protocol="tcp")
+    world.settles(0)
+    world.expect_named("has no port for HTTP")
+    world.write(plugin)
+    world.expect_recovery(409)
 
 
 @pytest.mark.parametrize(("has_checksum", "first", "second"), [(False, 410, 411), (True, 412, 413)])

@@ -8,6 +8,8 @@ from functools import partial
 from agent.cli.commands.upgrade.inventory import Inventory, Json, Note, find_values, has, list_items, name_service
 from mesh.dialects import DIALECT
 from mesh.documents.gateway_api.ingress_routes import NAME_MARK
+from mesh.documents.istio.added_labels import ADDED_LABELS
+from mesh.extensions.rules import PLUGIN
 from mesh.services.native import is_grpc_program
 from model.go.durations import SECOND, parse_duration
 from server.certificate_authority.providers import BUILTIN, MAX_RENEWAL_PERIOD
@@ -28,6 +30,18 @@ def _uses_extension(*names: str, is_required: bool = False) -> Callable[[Invento
 
 def _find_entries(*kinds: str, where: Callable[[Json], object] = bool) -> Callable[[Inventory], list[str]]:
     return lambda cluster: cluster.entries(*kinds, where=where)
+
+
+def _selects_added_labels(policy: Json) -> bool:
+    return not ADDED_LABELS.isdisjoint((policy.get("Selector") or {}).get("Labels") or ())
+
+
+def _find_own_plugins(cluster: Inventory) -> list[str]:
+    def names_services(policy: Json) -> bool:
+        has_plugin = any(item.get("Name") == PLUGIN for item in list_items(policy, "EnvoyExtensions"))
+        return has_plugin and bool((policy.get("Selector") or {}).get("Services"))
+
+    return [*_uses_extension(PLUGIN)(cluster), *cluster.entries("workload-policy", where=names_services)]
 
 
 def _has_unlimited_target(row: Json) -> bool:
@@ -319,6 +333,20 @@ NOTES = (
         "Calls to these hosts are encrypted where a document says so, and fail if lictor lacks that kind of TLS. "
         "`lictor migrate check -kubernetes` names such documents.",
         lambda cluster: cluster.documents("ServiceEntry"),
+        restricts=True,
+    ),
+    Note(
+        "Istio's documents select Pods by the labels that Istio adds",
+        "Policies that deny, and strict mutual TLS, now also apply to the Pods to which Istio would have added these "
+        "labels. Other documents do once they are written again.",
+        _find_entries("workload-policy", where=_selects_added_labels),
+        restricts=True,
+    ),
+    Note(
+        "A service's own plugin for HTTP is not skipped",
+        "A service with such a plugin and no port for HTTP refuses all calls: set its protocol, or let the plugin "
+        "match only outbound calls. Callers without TLS pass through the plugin, too.",
+        _find_own_plugins,
         restricts=True,
     ),
     Note(

@@ -7,7 +7,8 @@ from mesh.documents import names
 from mesh.documents.document import Document, Fields, reporting_refusal
 from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
-from mesh.documents.istio.origination import originate_tls
+from mesh.documents.istio.added_labels import read_own_labels
+from mesh.documents.istio.origination import inherit_tls, originate_tls, strengthen_tls
 from mesh.documents.istio.traffic.hosts import Host, describe_host, read_exports, select_callers
 from mesh.documents.istio.traffic.policies import Policy
 from mesh.entries.external_hosts import covers
@@ -15,6 +16,7 @@ from model.go.json import to_json
 from model.kinds import EntryKind
 from model.structs import routing
 from model.structs.catalog import EnvoyExtension
+from model.structs.config_entries import ExternalHost
 
 _CLUSTER_SUFFIX = ".svc.cluster.local"
 
@@ -63,7 +65,8 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
 
 
 def add_common_rules(draft: Draft) -> None:
-    """Add the TLS that rules for the whole mesh give to the hosts of other namespaces' ServiceEntries."""
+    """Add the TLS that hosts get from the rules of other namespaces: their ServiceEntry's first, then the mesh's."""
+    inherit_tls(draft)
     for add_rule in draft.external.common_rules:
         with reporting_refusal():
             add_rule()
@@ -81,7 +84,7 @@ def _add_common_tls(document: Document, draft: Draft, service: str, rule: _Rule)
                 if policy.tls is not None:
                     document.note(policy.tls.path, reason)
         else:
-            _add_tls(document, draft, describe_host(document, draft, name, other), rule, "")
+            _add_tls(document, draft, describe_host(document, draft, name, other), rule, "", external)
 
 
 def _read_rule(spec: Fields) -> _Rule:
@@ -89,7 +92,7 @@ def _read_rule(spec: Fields) -> _Rule:
         return Policy(fields.object("trafficPolicy") or Fields({}, fields.path_of("trafficPolicy"), fields.document))
 
     exports, selector = read_exports(spec), spec.object("workloadSelector")
-    labels = selector.mapping("matchLabels") if selector is not None else {}
+    labels = read_own_labels(selector, "matchLabels") if selector is not None else {}
     own = spec.document.reference.namespace if selector is not None and spec.document.names.in_kubernetes else ""
     callers = select_callers(labels, own, exports)
     filters, policies = {}, {"": read_policy(spec)}
@@ -97,7 +100,7 @@ def _read_rule(spec: Fields) -> _Rule:
         name = names.subset_name(item.required("name"))
         if not name:
             raise item.refuse("name", "must have a letter or a digit")
-        filters[name], policies[name] = names.label_filter(item.mapping("labels")), read_policy(item)
+        filters[name], policies[name] = names.label_filter(read_own_labels(item, "labels")), read_policy(item)
     return _Rule(filters, policies, callers, policies[""].read_locality_policy() if selector is None else None)
 
 
@@ -152,12 +155,13 @@ def _add_rule(document: Document, draft: Draft, host: Host, rule: _Rule) -> None
         prioritize_by_locality=rule.locality,
         **settings(rule.policies[""]),
     )
+    external = draft.external.by_service.get(host.service)
     for subset, policy in rule.policies.items():  # Those of subsets come last, as they override the service's.
         ports = list(_find_ports(document, host, policy))
         for extension in _compose_extensions(rule, subset, policy, ports):
             draft.add_extension(document, host.service, extension)
-        if draft.external.has(host.service):
-            _add_tls(document, draft, host, rule, subset)
+        if external is not None:
+            _add_tls(document, draft, host, rule, subset, external)
     if resolver != routing.ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=host.service):
         draft.add(document, resolver)
 
@@ -187,25 +191,26 @@ def _compose_extensions(
             yield EnvoyExtension(name=name, arguments={**scope, "Ports": [port], **arguments})
 
 
-def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: str) -> None:
-    """Add the TLS that sidecars open to an external host."""
-    policy, has_tls = rule.policies[subset], bool(draft.external.by_service[host.service].tls)
+def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: str, earlier: ExternalHost) -> None:
+    """Add the TLS that sidecars open to an external host; `earlier` is that host without the rule."""
+    policy = rule.policies[subset]
     for number, item in ((0, policy), *policy.ports):
         tls = item.copy_tls()
         if tls is None and number and policy.tls is not None:  # A port's policy replaces the host's.
             tls = Fields({}, item.fields.path_of("tls"), document)
         if tls is None:
             continue
-        if rule.callers is not None and rule.callers.labels:
-            if has_tls or tls.peek("mode") in (None, "DISABLE"):
-                document.note(tls.path, "has no counterpart for some callers only")
-                continue
-            if document.is_earlier:
-                until = "until you change the document or create it again"
-                document.note(tls.path, f"has no counterpart for some callers only: they send plain text {until}")
-                continue
-            document.note(tls.path, "applies to all callers, as it has no counterpart for some only")
-        originate_tls(document, draft, host.service, tls, number, subset)
+        if rule.callers is None or not rule.callers.labels:
+            originate_tls(document, draft, host.service, tls, number, subset)
+        elif tls.peek("mode") in (None, "DISABLE"):
+            document.note(tls.path, "has no counterpart for some callers only")
+            continue
+        elif document.is_earlier:
+            until = "until you change the document or create it again"
+            document.note(tls.path, f"has no counterpart for some callers only, and no effect {until}")
+            continue
+        else:
+            strengthen_tls(document, draft, host.service, tls, number, subset, earlier)
         tls.report_unread()
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from mesh.documents.document import Fields
+from mesh.documents.istio.added_labels import read_own_labels
 from model.structs.routing import (
     ServiceRouteHTTPMatch,
     ServiceRouteHTTPMatchHeader,
@@ -35,7 +36,7 @@ class RouteMatch(NamedTuple):
 def read_origin(fields: Fields) -> Origin:
     """Read the conditions that the matches of all kinds of routes have."""
     gateways, port = tuple(fields.strings("gateways")), fields.integer("port") or 0
-    return Origin(gateways, port, fields.mapping("sourceLabels"), fields.string("sourceNamespace"))
+    return Origin(gateways, port, read_own_labels(fields, "sourceLabels"), fields.string("sourceNamespace"))
 
 
 def read_condition(fields: Fields) -> RouteMatch | None:

@@ -53,6 +53,41 @@ async def test_a_plugin_for_requests_is_reported_at_a_service_that_speaks_tcp() 
     assert "the plugin keys sees no request to web, so all calls pass it" in problem
 
 
+def own_plugin(**arguments: Any) -> list[dict[str, Any]]:
+    return [{"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "Name": "keys", **arguments}}]
+
+
+@pytest.mark.parametrize(
+    ("entry", "arguments", "is_refused"),
+    [
+        ({"Kind": "service-defaults", "Name": "web"}, {}, True),
+        ({"Kind": "workload-policy", "Name": "web", "Selector": {"Services": ["web"]}}, {}, True),
+        ({"Kind": "service-defaults", "Name": "web", "Protocol": "http"}, {}, False),
+        ({"Kind": "service-defaults", "Name": "web"}, {"OnFailure": "open"}, False),
+        ({"Kind": "service-defaults", "Name": "web"}, {"Match": [{"Listener": "outbound"}]}, False),
+        ({"Kind": "proxy-defaults", "Name": "global"}, {}, False),
+    ],
+)
+async def test_no_call_gets_past_a_services_own_plugin_for_requests(entry, arguments, is_refused) -> None:
+    world = World()
+    await world.write(**entry, EnvoyExtensions=own_plugin(**arguments))
+    snapshot = await world.compose(await world.sidecar("web"))
+    filters = body(translate_snapshot(snapshot), LISTENER, "public_listener").filter_chains[0].filters
+    assert any("lictor.plugin" in item.name for item in filters) == is_refused
+    assert any(text.startswith("a plugin refuses inbound calls: keys") for text in snapshot.problems) == is_refused
+
+
+async def test_callers_without_tls_pass_through_a_services_own_plugin() -> None:
+    world = World()
+    await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    defaults = {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "MutualTLSMode": "permissive"}
+    await world.write(**defaults, EnvoyExtensions=own_plugin())
+    snapshot = await world.compose(await world.sidecar("web", Mode="transparent"))
+    chains = body(translate_snapshot(snapshot), LISTENER, "public_listener").filter_chains
+    (plain,) = (chain for chain in chains if not chain.HasField("transport_socket"))
+    assert any("lictor.plugin" in item.name for item in unpack(plain.filters[-1].typed_config).http_filters)
+
+
 async def test_plugins_run_by_phase_and_priority_where_they_match() -> None:
     world = await with_plugins(
         {"Lua": "last"},

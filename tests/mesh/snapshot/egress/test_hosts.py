@@ -76,6 +76,41 @@ async def test_another_namespace_opens_a_host_but_does_not_divert_it(world: Worl
     assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
 
 
+ORIGINATED = api("team", "resolution: DNS", "{number: 80, name: http, protocol: HTTP, targetPort: 443}")
+MOVED = {"lictor_io__defaults": "istio"}
+
+
+def tls_rule(settings: str = "mode: SIMPLE") -> str:
+    return document("DestinationRule", "team", f"host: api.example, trafficPolicy: {{tls: {{{settings}}}}}")
+
+
+async def test_another_namespace_lends_its_tls_but_does_not_choose_the_receiver(world: World) -> None:
+    await world.write_documents(ORIGINATED + tls_rule("mode: SIMPLE, sni: cdn.example"), OneNamespace(), "plain text")
+    assert called(await pod(world, "team")).tls.server_name == "cdn.example"
+    lent = called(await pod(world, "prod"))
+    assert (lent.discovery, lent.port, lent.tls.system_roots) == ("original-destination", 443, True)
+    assert (lent.tls.server_name, lent.tls.identities) == ("api.example", ("cdn.example",))
+
+
+async def test_where_all_calls_pass_only_moved_pods_use_another_namespaces_tls(world: World) -> None:
+    await world.write(Kind="mesh")
+    other = api("team", "resolution: DNS", "{number: 443, name: web, protocol: HTTP}", name="other")
+    await world.write_documents(ORIGINATED + other + tls_rule(), OneNamespace(), "plain text")
+    assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
+    moved = await pod(world, "prod", **MOVED)
+    assert called(moved).tls.server_name == "api.example" and called(moved, "*").name == PASSTHROUGH_HTTP_CLUSTER
+    # A table for port 443 would take the HTTPS of all other hosts for HTTP.
+    assert [item.name for item in moved.routes if item.name.startswith("destinations")] == ["destinations:80"]
+
+
+async def test_a_route_does_not_end_the_tls_of_another_namespaces_host(world: World) -> None:
+    route = "hosts: [api.example], http: [{timeout: 1s, route: [{destination: {host: api.example}}]}]"
+    documents = ORIGINATED + tls_rule() + document("VirtualService", "prod", route)
+    await world.write_documents(documents, OneNamespace(), "plain text")
+    routed = called(await pod(world, "prod"))
+    assert (routed.discovery, routed.port, routed.tls.server_name) == ("original-destination", 443, "api.example")
+
+
 async def test_istio_system_decides_for_namespaces_without_their_own_entry(world: World) -> None:
     await world.write_documents(
         api("istio-system") + api("prod", "resolution: DNS"), OneNamespace(), "has no effect at terminating gateways"
