@@ -111,9 +111,12 @@ def world(running):
 def test_a_plugin_for_requests_closes_a_service_without_http(world):
     world.store.publish(409)
     plugin = world.store.describe(409, True)
+    world.write(plugin)
+    world.settles(409)
     world.write(plugin, protocol="tcp")
-    world.settles(0)
-    world.expect_named("has no port for HTTP")
+    assert 200 not in world.settles(0)
+    explained = world.agent.cli("explain", "shop", "web")
+    assert explained.returncode and "has no port for HTTP" in " ".join(explained.stdout.split())
     world.write(plugin)
     world.expect_recovery(409)
 

@@ -13,6 +13,8 @@ import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.documents.names import Names
+from mesh.documents.translation import translate
 from mesh.identity.agent_ca import CertificateSpec
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, envoy_binary
 from tests.mesh.envoy.stand import Stand
@@ -177,3 +179,29 @@ async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, mo
     stand.apps["two"].delay = 5
     assert get("api.example", 80, "/two") == 504
     assert not stand.plane.refused and "work-in-progress" not in stand.logs()
+
+
+class Cluster(Names):
+    """A Kubernetes cluster."""
+
+    in_kubernetes = True
+
+
+async def test_another_namespaces_host_is_called_with_its_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = Authority(stand.folder)
+    monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
+    files = authority.files("secure", CertificateSpec("server", dns_names=("secure.example",)))
+    secure = stand.apps["secure"] = HttpApp("secure", authority.context(files, server_side=True, verify=False))
+    documents = [
+        {"kind": "ServiceEntry", "spec": {"hosts": ["secure.example", "impostor.example"]}},
+        {"kind": "DestinationRule", "spec": {"host": "*.example", "trafficPolicy": {"tls": {"mode": "SIMPLE"}}}},
+    ]
+    documents[0]["spec"]["ports"] = [{"number": 80, "name": "http", "protocol": "HTTP", "targetPort": secure.port}]
+    common = {"apiVersion": "networking.istio.io/v1", "metadata": {"name": "api", "namespace": "team"}}
+    for item in translate([common | document for document in documents], Cluster()).entries:
+        await stand.server.call("ConfigEntry.Apply", op="upsert", entry=item.entry)
+    await stand.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    await stand.add("client", Mode="transparent")
+    await stand.until(lambda: get("secure.example", 80), lambda found: found == "secure")
+    assert (get("impostor.example", 80), get("other.example", 80)) == (503, 404)
+    assert not stand.plane.refused
