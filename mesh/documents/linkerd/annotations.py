@@ -20,7 +20,7 @@ NO_TIMEOUT = -1
 GRPC_CONDITIONS = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
 _RETRY_FIELDS = ("num_retries", "per_try_timeout", "retry_on", "retry_on_status_codes")
 _STATUSES = re.compile(r"([45][0-9]{2})(?:-([45][0-9]{2}))?")
-_ACCRUAL = f"{BALANCER}failure-accrual"
+ACCRUAL = f"{BALANCER}failure-accrual"
 
 
 def traffic_annotations(annotations: Mapping[str, Any]) -> dict[str, str]:
@@ -104,7 +104,7 @@ def add_service_settings(document: Document, draft: Draft, host: Host) -> None:
     """Add the annotations of a Service. Its routes inherit them, and ports without routes get one for them."""
     fields = annotation_fields(document)
     is_grpc = f"{RETRY}grpc" in fields and f"{RETRY}http" not in fields
-    settings, has_breaker = read_settings(fields), _ACCRUAL in fields
+    settings, has_breaker = read_settings(fields), ACCRUAL in fields
     has_routes = settings != ServiceRouteDestination()
     if has_breaker:
         draft.add_extension(
@@ -129,18 +129,18 @@ def request_ports(draft: Draft, host: Host) -> list[int]:
 
 
 def _read_accrual(fields: Fields) -> dict[str, Any]:
-    mode, path = fields.string(_ACCRUAL), fields.path_of(_ACCRUAL)
+    mode, path = fields.string(ACCRUAL), fields.path_of(ACCRUAL)
     if mode not in ("consecutive", "unified"):
-        raise fields.refuse(_ACCRUAL, "must be consecutive or unified")
+        raise fields.refuse(ACCRUAL, "must be consecutive or unified")
     if mode == "unified":
         fields.document.note(path, "counts only consecutive failures: success rates and the status 429 have no effect")
     fields.document.note(
         path, "sends no probe: after its penalty, an instance gets calls until it fails as often again"
     )
-    shortest = fields.duration(f"{_ACCRUAL}-consecutive-min-penalty") or SECOND
-    longest = fields.duration(f"{_ACCRUAL}-consecutive-max-penalty") or MINUTE
+    shortest = fields.duration(f"{ACCRUAL}-consecutive-min-penalty") or SECOND
+    longest = fields.duration(f"{ACCRUAL}-consecutive-max-penalty") or MINUTE
     return {
-        "Failures": max(1, _read_count(fields, f"{_ACCRUAL}-consecutive-max-failures", 7)),
+        "Failures": max(1, _read_count(fields, f"{ACCRUAL}-consecutive-max-failures", 7)),
         "Interval": format_duration(min(shortest, 10 * SECOND)),
         "Time": format_duration(shortest),
         "MaxTime": format_duration(max(shortest, longest)),

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.commands.migrate.known_differences import check_known_differences
 from agent.cli.commands.migrate.resource_findings import Workload, check_resources
 from agent.cli.commands.migrate.service_findings import check_port_tests, check_services
 from agent.cli.commands.migrate.undeclared_ports import check_protocols
@@ -98,6 +99,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
     findings += _check_linkerd_http(workloads)
     findings += _check_settings(valid, namespaces)
     findings += _check_documents([item for item, _ in valid], workloads)
+    findings += check_known_differences(valid)
     idle = {finding.subject for finding in findings if finding.text == gateways.NOT_RUN}
     findings = [item for item in dict.fromkeys(findings) if item.text != _IS_RUN or item.subject not in idle]
     flags = [*(f"-replace={mesh}" for mesh in sorted(meshes)), *(["-proxies=both"] if is_ambient else [])]

@@ -8,6 +8,7 @@ import msgspec
 from agent.cli.commands.migrate.findings import DIFFERS, Finding
 from kubernetes_controller.client.objects import Metadata, ServicePort
 from kubernetes_controller.services.port_protocols import may_be_http
+from mesh.documents.linkerd.annotations import ACCRUAL
 
 
 def check_protocols(
@@ -17,7 +18,7 @@ def check_protocols(
     names = sorted(
         f"{about.namespace or 'default'}/{about.name}"
         for item, about in objects
-        if item.get("kind") == "Service" and (about.namespace or "default") in meshed and _lacks_protocol(item)
+        if item.get("kind") == "Service" and (about.namespace or "default") in meshed and _lacks_protocol(item, about)
     )
     if names:
         subject = f"Service {names[0]}" + (f" and {len(names) - 1} more" if len(names) > 1 else "")
@@ -28,9 +29,11 @@ def check_protocols(
         yield Finding(DIFFERS, subject, text, "If a program trusts that header, give its port `appProtocol: http`.")
 
 
-def _lacks_protocol(service: Mapping[str, Any]) -> bool:
+def _lacks_protocol(service: Mapping[str, Any], about: Metadata) -> bool:
     try:
         ports = msgspec.convert(service["spec"]["ports"], list[ServicePort])
     except (msgspec.ValidationError, KeyError, TypeError):
+        return False
+    if len(ports) == 1 and ACCRUAL in about.annotations:  # The breaker makes that port speak HTTP.
         return False
     return any(may_be_http(port) for port in ports)

@@ -102,6 +102,32 @@ def test_other_inputs_of_istios_control_plane_are_named(kind, name, labels, word
     assert finding.level == DIFFERS and words in finding.text
 
 
+@pytest.mark.parametrize(
+    ("kind", "group", "spec", "words"),
+    [
+        ("RequestAuthentication", "security.istio.io", "{}", "30 seconds"),
+        ("PeerAuthentication", "security.istio.io", "mtls: {mode: STRICT}", "two URIs"),
+        ("AuthorizationPolicy", "security.istio.io", "action: CUSTOM", "source.principal"),
+        ("AuthorizationPolicy", "security.istio.io", "action: AUDIT", "other names"),
+        ("Telemetry", "telemetry.istio.io", "metrics: [{}]", "only when it ends"),
+        ("Kiali", "kiali.io", "{}", "istiod"),
+        ("ServiceProfile", "linkerd.io", "routes: [{isRetryable: true}, 5]", "64 KiB"),
+        ("HTTPRoute", "policy.linkerd.io", "parentRefs: [{kind: Server, name: web}]", "403, not 404"),
+    ],
+)
+def test_a_known_difference_is_named_once(kind, group, spec, words):
+    items = [document(kind, spec, f"{group}/v1", name) for name in ("web", "db")]
+    [finding] = (found for found in review_objects([SHOP, *items]).findings if words in found.text)
+    assert (finding.level, finding.subject) == (DIFFERS, f"{kind} shop/web and 1 more")
+    assert not any(words in found.text for found in review_objects([SHOP, deployment()]).findings)
+
+
+def test_the_port_of_a_breaker_is_not_balanced_by_connection():
+    service = document("Service", "ports: [{port: 80}]")
+    service["metadata"]["annotations"] = {"balancer.linkerd.io/failure-accrual": "consecutive"}
+    assert not any("balanced" in found.text for found in review_objects([SHOP, deployment(), service]).findings)
+
+
 def test_a_pod_that_requires_identities_at_some_ports_is_closed_to_plain_callers():
     annotations = "annotations: {config.linkerd.io/proxy-require-identity-inbound-ports: '80'}"
     review = review_objects([SHOP, deployment(metadata=annotations)])
