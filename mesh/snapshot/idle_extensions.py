@@ -81,9 +81,8 @@ def report_idle_extensions(draft: Draft) -> None:
         for subject in _list_request_readers(draft, (PLUGIN,)):
             draft.add_problem(f"{subject} misses the requests to {service} that are not recognized: declare its ports")
     elif not any(isinstance(proxy, HttpProxy) for proxy in inbound):
-        for subject in (
-            _list_request_readers(draft, (PLUGIN,)) if inbound and not _find_unserved_plugin(draft, draft) else ()
-        ):
+        do_calls_pass = inbound and _find_unserved_plugin(draft, draft) is None
+        for subject in _list_request_readers(draft, (PLUGIN,)) if do_calls_pass else ():
             draft.add_problem(f'{subject} sees no request to {service}, so all calls pass it: set the protocol "http"')
         for subject in _list_request_readers(draft, (TRACING,)) if not draft.settings.protocol else ():
             draft.add_problem(f'{subject} sees no request to {service}, which has no protocol: set "http" or "tcp"')

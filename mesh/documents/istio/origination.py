@@ -10,13 +10,12 @@ from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
-from mesh.entries.external_hosts import SHARED_PORT, TLS, find_tls, is_host_name, lend_tls
+from mesh.entries.external_hosts import SHARED_PORT, TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
 from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
-_STRENGTHS = {"none": 0, "insecure": 1, "simple": 2, "mesh": 2}
 _CLOSED = ExternalTLS(mode="simple", subject_alt_names=["unsupported-tls.invalid"])
 """No authority certifies a name in `invalid`, so every handshake fails."""
 
@@ -37,7 +36,7 @@ def strengthen_tls(
         msgspec.structs.replace(setting, port=item.number, subset=name)
         for item in earlier.ports or ()
         for name in subsets
-        if port in (0, item.number) and _STRENGTHS[find_tls(earlier, item, name).mode] < _STRENGTHS[setting.mode]
+        if port in (0, item.number) and TLS_STRENGTHS[find_tls(earlier, item, name).mode] < TLS_STRENGTHS[setting.mode]
     ]
     if weaker:
         document.note(tls.path, "applies to all callers, as it has no counterpart for some only")

@@ -12,7 +12,16 @@ import msgspec
 
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS
-from mesh.entries.external_hosts import SHARED_PORT, TLS, Network, covers, lend_tls, parse_network, port_name
+from mesh.entries.external_hosts import (
+    SHARED_PORT,
+    TLS,
+    TLS_STRENGTHS,
+    Network,
+    covers,
+    lend_tls,
+    parse_network,
+    port_name,
+)
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
@@ -131,7 +140,8 @@ class EgressChains:
         ]
         if self._scope.passes_through:
             foreign = list(filter(self._is_encrypted_after_move, foreign))
-        self._open_hosts(sorted(foreign, key=lambda call: call.tls is _PLAIN), mesh_ports)
+        foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
+        self._open_hosts(foreign, mesh_ports)
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
     def _port(self, number: int) -> _Port:
