@@ -37,6 +37,7 @@ from mesh.documents.translation import (
     translate_all,
     translated_annotations,
 )
+from mesh.entries.external_hosts import TLS
 from mesh.entries.references import chained_services
 from mesh.naming import service_label, split_label
 from mesh.policies.selection import REGISTRY_ONLY
@@ -44,7 +45,7 @@ from model.kinds import ROUTING_KINDS
 from model.names import EntryKey
 from model.namespaces import qualified, stored
 from model.structs.api_gateway import Route
-from model.structs.config_entries import ServiceConfigEntry
+from model.structs.config_entries import ServiceConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
@@ -184,10 +185,9 @@ def _translate_with_namespaces(cluster: ClusterState, resources: Sequence[Resour
     routed = _list_routed(translation, cluster, names)
     foreign += _list_unreachable(translation, cluster, names, routed)
     entries = (*(item.entry for item in translation.entries), *cluster.entries.values())
-    egresses = (item.egress for item in entries if isinstance(item, WorkloadPolicyConfigEntry))
     needs = Needs(
         frozenset(item.metadata.key for item in routed),
-        any(egress is not None and egress.outbound_policy == REGISTRY_ONLY for egress in egresses),
+        any(map(_needs_registry, entries)),
         destinations.ports if destinations is not None else {},
     )
     filled = {entry.key.namespace for entry in translation.entries} - {""}
@@ -210,6 +210,16 @@ def _translate_with_namespaces(cluster: ClusterState, resources: Sequence[Resour
 def _service_key(document: Mapping[str, Any]) -> tuple[str, str] | None:
     about = document["metadata"]
     return (about["namespace"], about["name"]) if document["kind"] == "Service" else None
+
+
+def _needs_registry(entry: object) -> bool:
+    """Return whether an entry makes proxies tell the cluster's Services without proxies from other destinations."""
+    if isinstance(entry, WorkloadPolicyConfigEntry):
+        return entry.egress is not None and entry.egress.outbound_policy == REGISTRY_ONLY
+    if isinstance(entry, TerminatingGatewayConfigEntry):
+        ports = (port for link in entry.services or () if link.external for port in link.external.ports or ())
+        return any(port.protocol != TLS for port in ports)
+    return False
 
 
 def _list_routed(translation: Translation, cluster: ClusterState, names: Names) -> list[Service]:

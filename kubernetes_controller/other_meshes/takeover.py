@@ -19,6 +19,7 @@ from model.go.booleans import BOOLEANS
 _AMBIENT_STATUS = "ambient.istio.io/redirection"
 _WORDS_FOR_OFF = ("", "false", "no", "n", "off", "disabled", "disable")
 _SCRAPE = "prometheus.io/"
+UNMERGED_METRICS = f'its own metrics are not merged with those of its proxy without {_SCRAPE}scrape: "true"'
 
 
 class Replacement(NamedTuple):
@@ -161,20 +162,34 @@ def prepare_pod(
     return {**raw, "metadata": {**metadata, "annotations": annotations, "labels": labels}}, warnings
 
 
-def _merge_metrics(annotations: dict[str, str], warnings: list[str]) -> dict[str, str]:
-    """Return the annotations that serve a Pod's own metrics with its proxy's, as Istio does; removes the Pod's.
+def has_unmerged_metrics(annotations: Mapping[str, str]) -> bool:
+    """Return whether Istio would merge a Pod's metrics with its proxy's, and lictor does not.
 
-    No policy guards the merged metrics. So unlike in Istio, a port or a path is not enough: the Pod has to ask.
+    No policy guards the merged metrics. So a port or a path is not enough: the Pod has to ask, with the exact word.
     """
-    if annotations.get("prometheus.istio.io/merge-metrics") == "false" or f"{PREFIX}enable-metrics" in annotations:
+    scrape = annotations.get(f"{_SCRAPE}scrape")
+    if scrape == "true" or not _may_merge_metrics(annotations):
+        return False
+    if scrape is None:
+        return f"{_SCRAPE}port" in annotations or f"{_SCRAPE}path" in annotations
+    return BOOLEANS.get(scrape, False)
+
+
+def _may_merge_metrics(annotations: Mapping[str, str]) -> bool:
+    is_refused = annotations.get("prometheus.istio.io/merge-metrics") == "false"
+    return not is_refused and f"{PREFIX}enable-metrics" not in annotations
+
+
+def _merge_metrics(annotations: dict[str, str], warnings: list[str]) -> dict[str, str]:
+    """Return the annotations that serve a Pod's own metrics with its proxy's, as Istio does; removes the Pod's."""
+    if not _may_merge_metrics(annotations):
         return {}
     result = {f"{PREFIX}enable-metrics": "true"}
-    scrape = annotations.get(f"{_SCRAPE}scrape")
-    if scrape is None and annotations.keys() & {f"{_SCRAPE}port", f"{_SCRAPE}path"}:
-        warnings.append(f"the Pod's own metrics are not merged with its proxy's without {_SCRAPE}scrape: \"true\"")
-        for name in ("port", "path"):  # Otherwise Prometheus would not find the proxy's either.
+    if has_unmerged_metrics(annotations):
+        warnings.append(UNMERGED_METRICS)
+        for name in ("scrape", "port", "path"):  # Otherwise Prometheus would not find the proxy's either.
             annotations.pop(_SCRAPE + name, None)
-    elif scrape == "true":
+    elif annotations.get(f"{_SCRAPE}scrape") == "true":
         del annotations[f"{_SCRAPE}scrape"]
         result[f"{PREFIX}enable-metrics-merging"] = "true"
         for name in ("port", "path"):

@@ -17,12 +17,13 @@ from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.backends import Ports
 from kubernetes_controller.services.memberships import compose_steering
 from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.port_protocols import port_protocol
 from kubernetes_controller.services.registrations import Registrations, external_registration, locality_fields
 from mesh.services.labels import KUBERNETES_NAMESPACE, WORKLOAD, metadata_key
 from mesh.services.metadata import MAX_PAIRS
 from mesh.services.ports import MAX_PORTS
 from mesh.services.service_steering import NO_STEERING, STEERING
-from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME, UNPROXIED
+from mesh.services.unproxied_pods import OPAQUE_PORTS, PORTS, REGISTRY, SERVICE_NAME, UNPROXIED
 
 
 class Needs(NamedTuple):
@@ -31,7 +32,7 @@ class Needs(NamedTuple):
     routed: frozenset[Key] = frozenset()
     """The Services that routes and rules name."""
     has_registry: bool = False
-    """Whether some proxies may call only the cluster's Services."""
+    """Whether some proxies may call only the cluster's Services, or must tell them from external hosts."""
     ports: Ports = MappingProxyType({})
     """The ports that gateways call."""
 
@@ -119,7 +120,7 @@ def _compose_metadata(service: Service, target: UnproxiedEndpoint) -> dict[str, 
 
 
 def registry_registrations(service: Service, targets: Sequence[UnproxiedEndpoint], is_open: bool) -> Registrations:
-    """Return the addresses of a Service that pass under the outbound policy registry-only.
+    """Return the addresses of a Service that pass under the outbound policy registry-only, and beside external hosts.
 
     Its cluster IP does if it `is_open`. Slices can be written by hand, so of a headless Service only the own
     addresses of Pods count.
@@ -130,10 +131,15 @@ def registry_registrations(service: Service, targets: Sequence[UnproxiedEndpoint
         addresses = [pod.status.pod_ip for pod in pods if pod.status.pod_ip]
     else:
         addresses = [service.spec.cluster_ip] if is_open else []
+    meta = _describe_origin(service)
+    if service.spec.cluster_ip not in ("", "None"):
+        ports = [port for port in service.spec.ports if port.protocol == "TCP"][:MAX_PORTS]
+        meta[PORTS] = ",".join(str(port.port) for port in ports)
+        meta[OPAQUE_PORTS] = ",".join(str(port.port) for port in ports if port_protocol(port) == "tcp")
     result: Registrations = {}
     for address in addresses:
         instance = {"ID": f"{name}.{namespace}.svc-{address}", "Service": REGISTRY, "Address": address}
-        result |= external_registration({**instance, "Meta": _describe_origin(service)}, namespace, True)
+        result |= external_registration({**instance, "Meta": meta}, namespace, True)
     return result
 
 

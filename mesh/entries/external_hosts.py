@@ -13,8 +13,6 @@ NONE, STATIC, DNS, DNS_ROUND_ROBIN = RESOLUTIONS = "none", "static", "dns", "dns
 MAX_PORTS = 100
 TLS_STRENGTHS = {"none": 0, "insecure": 1, "simple": 2, "mesh": 2}
 """The modes of `ExternalTLS`, by how well they protect a call."""
-SHARED_PORT = 80
-"""The port at which any call can be taken for HTTP. So reading its `Host` disturbs no call to another host."""
 _LABEL = "[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 _MAX_PATH_BYTES = 107

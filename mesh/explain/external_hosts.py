@@ -6,13 +6,12 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries.external_hosts import NONE, SHARED_PORT, covers, lend_tls
+from mesh.entries.external_hosts import NONE, covers, lend_tls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
-from mesh.localities import UNKNOWN_LOCALITY
 from mesh.naming import split_label
 from mesh.policies.selection import select, workload_of
-from mesh.snapshot.calls.callers import IsMoved, home_of
+from mesh.snapshot.calls.callers import home_of
 from mesh.snapshot.egress.hosts import Hosts, index_hosts, is_binding
 from mesh.snapshot.egress.scope import EgressFilter, effective_egress
 from model.kinds import CONNECT_PROXY, EntryKind
@@ -53,10 +52,8 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
             return service
     if scope.passes_through or any(scope.visible_ports(item) for _, item in covering):
         encrypted = {port.number for _, item in covering for port in scope.visible_ports(item) if lend_tls(item, port)}
-        if scope.passes_through:
-            encrypted &= {SHARED_PORT} if IsMoved().answer(proxy, UNKNOWN_LOCALITY) else set()
         text = f"Calls of {call.source} to {name} go to the address that it dials; no route or rule applies to them"
-        if encrypted:
+        if encrypted and not scope.passes_through:
             text += f", except that those to port {', '.join(map(str, sorted(encrypted)))} get TLS"
         findings.hidden("host-unseen", text, ADDRESS=name)
     elif covering:

@@ -8,6 +8,7 @@ from mesh.explain.findings import Findings, Level
 from mesh.extensions.plugins import MAY_REFUSE, MODULE_PROBLEM, REFUSES, REFUSES_ALL, SKIPPED
 from mesh.naming import OUTBOUND_LISTENER, PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
+from mesh.snapshot.unapplied_extensions import DENIED
 from model.errors import AccessDenied, classify
 from model.kinds import CONNECT_PROXY
 from model.namespaces import Stored, stored
@@ -86,6 +87,9 @@ def check_proxy(
     for problem in state.problems or ():
         if problem in failures or (failures and problem.startswith(MODULE_PROBLEM)):
             continue
+        if is_inbound and problem.startswith("extension ") and problem.endswith(DENIED):
+            findings.add(_rate_closed_port(registration, state), "proxy-problem", f"At the proxy {proxy_id}, {problem}")
+            continue
         if not (
             service in problem or PUBLIC_LISTENER in problem or problem.startswith((_PROXY_CONTEXT, MODULE_PROBLEM))
         ):
@@ -97,6 +101,14 @@ def check_proxy(
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)
+
+
+def _rate_closed_port(registration: NodeService, state: ProxyState) -> Level:
+    """Return what it means for a call that an extension closes a port: a fault if no port of the service is open."""
+    proxy = registration.proxy
+    ports = {proxy.local_service_port, *(item.port for item in proxy.local_service_ports or ())}
+    is_open = any(not any(text.endswith(f" {port} {DENIED}") for text in state.problems or ()) for port in ports)
+    return Level.WARNING if is_open else Level.FAULT
 
 
 def _rate_plugin_failure(failure: str, direction: str) -> Level:

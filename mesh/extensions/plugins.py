@@ -66,6 +66,11 @@ class Plugin(Arguments, frozen=True):
         return self.protocol == "http" and (not self.match or any(item.listener != "outbound" for item in self.match))
 
     @property
+    def guards_requests(self) -> bool:
+        """Whether the requests to its service must not get past it."""
+        return self.reads_inbound_requests and self.on_failure != "open"
+
+    @property
     def label(self) -> str:
         """Its name, and its URL without the query, which may be a signature."""
         source = re.split("[?#]", self.url)[0][:300]

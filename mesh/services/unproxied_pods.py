@@ -8,6 +8,8 @@ REGISTRY = "services.kubernetes"
 """The service in `default` whose instances are the addresses of the Services that have no proxies."""
 SERVICE_NAME = "k8s-service-name"
 """The metadata key with the name of an instance's Service."""
+PORTS, OPAQUE_PORTS = "k8s-service-ports", "k8s-opaque-ports"
+"""The metadata keys with a Service's ports for TCP, such as `80,6379`, and those that declare to carry no HTTP."""
 
 
 def is_unproxied(service: NodeService) -> bool:

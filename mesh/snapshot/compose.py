@@ -22,7 +22,7 @@ from mesh.snapshot.draft import Draft, Registration, Results, find_results
 from mesh.snapshot.endpoints import workload_labels
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
-from mesh.snapshot.idle_extensions import refuse_unread_calls, report_idle_extensions
+from mesh.snapshot.idle_extensions import report_idle_extensions
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Leaf, Listener, Snapshot, Telemetry, TrustBundle, WorkloadLabels
 from mesh.snapshot.peer_paths import PeerPaths
@@ -112,7 +112,6 @@ def _compose_own(registration: Registration, results: Results) -> OwnPart:
     add_policy_filters(draft)
     remove_collisions(draft)
     report_idle_extensions(draft)
-    refuse_unread_calls(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names)), namespace=draft.namespace))
     snapshot = None if draft.missing or roots is None or leaf is None else _build_snapshot(draft, name, roots, leaf)
     dependencies = frozenset(draft.dependencies)

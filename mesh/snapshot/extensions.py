@@ -3,7 +3,6 @@
 The other extensions of called services are part of clusters and routes; see `mesh.snapshot.calls.extensions`.
 """
 
-import contextlib
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -40,7 +39,7 @@ from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServic
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
 from mesh.snapshot.settings import Settings
-from mesh.snapshot.unapplied_extensions import is_required
+from mesh.snapshot.unapplied_extensions import is_required, list_used_extensions
 from model.feature_gates import NARROW_EXTENSIONS
 from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
@@ -86,7 +85,7 @@ def requires_request_filter(draft: Draft) -> bool:
 
     That holds for lictor's plugins unless they may fail open, and wherever Consul would configure no such proxy.
     """
-    if list(list_guarding_plugins(draft.service.proxy.envoy_extensions or ())):
+    if any(isinstance(item, Plugin) and item.guards_requests for _, item in list_used_extensions(draft)):
         return True
     for extension in draft.service.proxy.envoy_extensions or ():
         kind, arguments = KINDS.get(extension.name), Settings(extension.arguments, "", lambda _: None)
@@ -94,15 +93,6 @@ def requires_request_filter(draft: Draft) -> bool:
         if (kind is ExtAuthz or is_plugin) and is_required(draft, extension):
             return guards_as_in_consul(draft)
     return False
-
-
-def list_guarding_plugins(extensions: Iterable[EnvoyExtension]) -> Iterator[Plugin]:
-    """Yield the plugins that the requests to a service must not get past."""
-    for extension in (item for item in extensions if item.name == PLUGIN):
-        with contextlib.suppress(WeakError):  # Reported when the extension is added.
-            plugin = decode_ignoring_unknown(Plugin, extension.arguments or {})
-            if plugin.reads_inbound_requests and plugin.on_failure != "open":
-                yield plugin
 
 
 def _add_own_extension(draft: Draft, extension: EnvoyExtension, trust_domain: str, main: Draft) -> None:
@@ -184,7 +174,7 @@ def _without_code(extensions: Iterable[EnvoyExtension]) -> Iterator[EnvoyExtensi
             yield replace(extension, arguments=plugin.without_code().to_arguments())
 
 
-def map_local_ports(draft: Draft) -> dict[str, int]:
+def _local_ports(draft: Draft) -> dict[str, int]:
     """Return the ports of the service by the names of the clusters and route tables that lead to them."""
     ports = {
         name: item.endpoints[0].port
@@ -248,7 +238,7 @@ def _add_extension(
         patches = [_with_targets(main, patch) for patch in _select_patches(draft, decoded)]
         settings = replace(decoded, patches=patches).to_arguments()
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
-        settings["LocalPorts"] = map_local_ports(draft)
+        settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
         settings.setdefault("ServiceName", _name_in_traces(draft, extension))
     if extension.name == LINKERD_IDENTITY:

@@ -1,16 +1,23 @@
 """Closes the ports of a sidecar at which an extension should decide about calls, and cannot."""
 
+from collections.abc import Iterator
+
 from mesh.chains import L7_PROTOCOLS
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import KINDS, decode_arguments, may_refuse_calls, version_matches
-from mesh.snapshot.dependencies import EnabledFeatures
+from mesh.snapshot.dependencies import EnabledFeatures, Entry
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.request_ports import has_port_for_requests
 from model.feature_gates import STRICT_EXTENSIONS
 from model.go.weak_decode import WeakError
+from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
+
+DENIED = "are denied"
+"""The end of the problem about a port that is closed."""
 
 
 def is_required(draft: Draft, extension: EnvoyExtension) -> bool:
@@ -24,19 +31,44 @@ def is_required(draft: Draft, extension: EnvoyExtension) -> bool:
 def check_extensions_at(draft: Draft, port: int, protocol: str) -> bool:
     """Report the extensions that cannot decide about the calls to a port; returns whether calls may pass."""
     may_pass = True
+    for extension, arguments in list_used_extensions(draft):
+        obstacle = _find_obstacle(draft, arguments, protocol)
+        if isinstance(arguments, Plugin) and is_unserved(draft, extension, arguments):
+            obstacle = f'{arguments.label} reads requests, but the service has no port with the protocol "http"'
+        if obstacle:
+            closes = is_required(draft, extension) or (isinstance(arguments, Plugin) and arguments.on_failure != "open")
+            effect = DENIED if closes else "pass unchecked, as it is not Required"
+            draft.add_problem(f"extension {extension.name}: {obstacle}, so calls to port {port} {effect}")
+            may_pass = may_pass and not closes
+    return may_pass
+
+
+def list_used_extensions(draft: Draft) -> Iterator[tuple[EnvoyExtension, Arguments]]:
+    """Yield the valid extensions of a sidecar's registration, defaults and policies, with their arguments."""
     for extensions in (draft.service.proxy.envoy_extensions, *(item.envoy_extensions for item in draft.policies)):
         for extension in extensions or ():
             try:
-                is_used = version_matches(extension.consul_version, draft.registration.consul_version)
-                obstacle = is_used and _find_obstacle(draft, decode_arguments(extension), protocol)
+                if version_matches(extension.consul_version, draft.registration.consul_version):
+                    yield extension, decode_arguments(extension)
             except (KeyError, WeakError, ValueError):  # `mesh.snapshot.extensions` reports it.
                 continue
-            if obstacle:
-                closes = is_required(draft, extension)
-                effect = "are denied" if closes else "pass unchecked, as it is not Required"
-                draft.add_problem(f"extension {extension.name}: {obstacle}, so calls to port {port} {effect}")
-                may_pass = may_pass and not closes
-    return may_pass
+
+
+def is_unserved(draft: Draft, extension: EnvoyExtension, plugin: Plugin) -> bool:
+    """Return whether a plugin was written for the very service, although it would see none of that service's calls.
+
+    The plugins of a whole mesh or namespace, or of some labels, leave out the services without HTTP, as in Istio.
+    """
+    if not plugin.guards_requests or has_port_for_requests(draft):
+        return False
+    if any(policy.selector.services and extension in (policy.envoy_extensions or ()) for policy in draft.policies):
+        return True
+    own = list(draft.service.proxy.envoy_extensions or ())
+    if extension not in own:
+        return False
+    defaults = draft.require(Entry(EntryKind.PROXY_DEFAULTS, "global", draft.datacenter))
+    inherited = (defaults.envoy_extensions if defaults is not None else None) or []
+    return own.count(extension) > inherited.count(extension)
 
 
 def _find_obstacle(draft: Draft, arguments: Arguments, protocol: str) -> str:

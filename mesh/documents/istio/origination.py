@@ -4,15 +4,16 @@ from collections.abc import Sequence
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields, reporting_refusal
 from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
-from mesh.entries.external_hosts import SHARED_PORT, TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
-from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
+from mesh.entries.external_hosts import TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
+from model.structs.config_entries import ExternalHost, ExternalTLS
 
+PLAIN_ELSEWHERE = "in plain text, unless they have REGISTRY_ONLY"
+"""A part of the remark about TLS that is only for the namespace of a ServiceEntry."""
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
@@ -30,19 +31,23 @@ def strengthen_tls(
     document: Document, draft: Draft, service: str, tls: Fields, port: int, subset: str, earlier: ExternalHost
 ) -> None:
     """Add the `tls` of a rule for some callers. It is for all of them, wherever the `earlier` host has weaker TLS."""
-    setting = _read_setting(document, earlier, tls)
     subsets = [subset] if subset else list(dict.fromkeys(("", *(item.subset for item in earlier.tls or ()))))
-    weaker = [
-        msgspec.structs.replace(setting, port=item.number, subset=name)
+    strengths = {
+        (item.number, name): TLS_STRENGTHS[find_tls(earlier, item, name).mode]
         for item in earlier.ports or ()
         for name in subsets
-        if port in (0, item.number) and TLS_STRENGTHS[find_tls(earlier, item, name).mode] < TLS_STRENGTHS[setting.mode]
-    ]
-    if weaker:
+        if port in (0, item.number)
+    }
+    is_unverified = tls.peek("mode") == "SIMPLE" and tls.peek("insecureSkipVerify") is True
+    wanted = TLS_STRENGTHS["insecure" if is_unverified else "simple"]
+    if weaker := [key for key, strength in strengths.items() if strength < wanted]:
         document.note(tls.path, "applies to all callers, as it has no counterpart for some only")
-        _add(document, draft, service, *weaker)
+        setting = _read_setting(document, earlier, tls)
+        settings = (msgspec.structs.replace(setting, port=number, subset=name) for number, name in weaker)
+        _add(document, draft, service, *settings)
     else:
         document.note(tls.path, "has no counterpart for some callers only: they use the TLS that all others use")
+        tls.ignore()
 
 
 def _read_setting(document: Document, external: ExternalHost, tls: Fields) -> ExternalTLS:
@@ -141,26 +146,26 @@ def _note_other_namespaces(document: Document, external: ExternalHost, settings:
     plain = [
         str(port.number)
         for port in external.ports or ()
-        if port.export_to != [owner] and numbers & {0, port.number} and not _is_encrypted_for_others(document, port)
+        if port.export_to != [owner] and numbers & {0, port.number} and port.protocol != TLS
     ]
     if plain:
         calls = f"the calls to port {', '.join(plain)} of {host} from other namespaces than {owner}"
         advice = f"move it and its ServiceEntry to {ISTIO_ROOT}, or give that exportTo ['.'] if no other calls it"
-        document.note("", f"leaves {calls} in plain text, unless they have REGISTRY_ONLY: {advice}")
-
-
-def _is_encrypted_for_others(document: Document, port: ExternalPort) -> bool:
-    is_shared = port.number == SHARED_PORT and port.protocol in L7_PROTOCOLS
-    return port.protocol == TLS or (is_shared and document.names.replaces("istio"))
+        document.note("", f"leaves {calls} {PLAIN_ELSEWHERE}: {advice}")
 
 
 def inherit_tls(draft: Draft) -> None:
-    """Give the hosts that were derived for routes, and have no rule of their own, the TLS of their sources."""
+    """Give the hosts that were derived for routes and rules, and have no TLS of their own, that of their sources.
+
+    As in Istio, a namespace's rule replaces a wider one. But without the TLS that another namespace only lends, calls
+    would go to the port for plain text, where Istio would send them to the target port.
+    """
     for service, (document, source) in draft.external.derived.items():
         external, original = draft.external.by_service[service], draft.external.by_service[source]
-        if service in draft.ruled_services or external.tls:
+        is_binding = original.all_namespaces or original.owner == external.owner
+        if external.tls or (is_binding and service in draft.ruled_services):
             continue
-        if original.all_namespaces or original.owner == external.owner:
+        if is_binding:
             settings = [setting for setting in original.tls or () if not setting.subset]
             external = msgspec.structs.replace(external, tls=settings)
         else:

@@ -61,6 +61,10 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> ResolvedPolic
     if parsed.selector.targets and not scope.gateways:  # It is for the calls to a Service, not for those of its Pods.
         match = [PluginMatch("inbound", item.ports) for item in plugin.match or [PluginMatch()]]
         plugin = msgspec.structs.replace(plugin, match=match)
+        for service in scope.services if plugin.guards_requests else ():
+            if document.names.is_opaque(service):
+                reason = f"reads requests, so {service} refuses all calls unless it has a port for HTTP"
+                document.note(parsed.selector.targets[0].field, reason)
     extension = EnvoyExtension(name=PLUGIN, arguments=plugin.to_arguments() or None)
     policy = WorkloadPolicyConfigEntry(envoy_extensions=[extension])
     if (plugin.url or plugin.lua) and document.names.in_kubernetes and document.reference.namespace != ISTIO_ROOT:

@@ -6,7 +6,7 @@ Proxies that give the same answers get the same parts, so they can share them.
 from typing import TypeVar
 
 from mesh.policies.selection import workload_of
-from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
+from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.snapshot.dependencies import Dependency
 from model.namespaces import Stored, spelled
 from model.structs.catalog import Locality, NodeService
@@ -58,13 +58,6 @@ class IsAmong(CallerFact[bool], frozen=True):
 
     def answer(self, proxy: NodeService, locality: Locality) -> bool:
         return proxy.proxy.destination_service_name in self.names
-
-
-class IsMoved(CallerFact[bool], frozen=True):
-    """Whether its Pod was injected in the place of another mesh."""
-
-    def answer(self, proxy: NodeService, locality: Locality) -> bool:
-        return metadata_key(DEFAULTS) in (proxy.meta or ())
 
 
 class IsSelected(CallerFact[bool], frozen=True):

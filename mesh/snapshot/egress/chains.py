@@ -3,9 +3,10 @@
 An address, a name or a whole port belongs to the first that claims it: a `Destination` behind a terminating gateway,
 then the external hosts of the proxy's own namespace, then those for all namespaces. The hosts of other namespaces only
 let connections pass that would be refused, to where the caller has dialed, and with the TLS that their rules ask for.
-Pods that have come from another mesh also use that TLS for port 80 where all connections pass, as they did there.
+Where all connections pass, they have no effect: to find their calls, a proxy would have to read those to all hosts.
 """
 
+import ipaddress
 from collections.abc import Iterator, Sequence, Set
 
 import msgspec
@@ -13,7 +14,6 @@ import msgspec
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS
 from mesh.entries.external_hosts import (
-    SHARED_PORT,
     TLS,
     TLS_STRENGTHS,
     Network,
@@ -25,11 +25,11 @@ from mesh.entries.external_hosts import (
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
-from mesh.snapshot.calls.callers import IsMoved
 from mesh.snapshot.dependencies import Defaults, Endpoints
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.egress.gateway_names import choose_server_name
 from mesh.snapshot.egress.hosts import ExternalCall, dialed_cluster, is_binding, require_hosts
+from mesh.snapshot.egress.registry import list_addresses_with_port
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
@@ -57,6 +57,11 @@ def _passthrough_routes(draft: Draft) -> tuple[Route, ...]:
 
 def _route_all(cluster: str) -> tuple[Route, ...]:
     return (Route((WeightedCluster(cluster),), RequestMatch(path_prefix="/"), timeout=0),)
+
+
+def _list_names(external: ExternalHost, port: ExternalPort) -> list[str]:
+    """Return what the `Host` of requests to a host may be. A final dot spares callers their search domains."""
+    return [external.host, f"{external.host}.", *(port.addresses or ())]
 
 
 def _destination(external: ExternalHost) -> ServiceRef:
@@ -133,15 +138,16 @@ class EgressChains:
         for service, external, port in visible:
             if is_binding(external, draft.is_home):
                 self._add_host(service, external, port)
-        foreign = [
-            ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
-            for service, external, port in visible
-            if not is_binding(external, draft.is_home)
-        ]
         if self._scope.passes_through:
-            foreign = list(filter(self._is_encrypted_after_move, foreign))
-        foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
-        self._open_hosts(foreign, mesh_ports)
+            self._spare_services()
+        else:
+            foreign = [
+                ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
+                for service, external, port in visible
+                if not is_binding(external, draft.is_home)
+            ]
+            foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
+            self._open_hosts(foreign, mesh_ports)
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
     def _port(self, number: int) -> _Port:
@@ -210,7 +216,7 @@ class EgressChains:
             # Without the entry, the call would have no time limit.
             routes = traffic.dialed.get(port.number, traffic.routes) if traffic is not None else ()
             routes = tuple(msgspec.structs.replace(route, timeout=route.timeout or 0) for route in routes)
-            claims.add_host(label, [external.host, *(port.addresses or ())], routes)
+            claims.add_host(label, _list_names(external, port), routes)
         else:
             stat_prefix = naming.upstream_stats(service, draft.datacenter)
             chain = FilterChain(TcpProxy(traffic.clusters if traffic is not None else ()), stat_prefix)
@@ -228,10 +234,22 @@ class EgressChains:
             dependency = msgspec.structs.replace(dependency, port="")
         return chain_traffic(draft, dependency, self._trust_domain, UpstreamOptions(dialed=port.number))
 
-    def _is_encrypted_after_move(self, call: ExternalCall) -> bool:
-        """Return whether another namespace's TLS applies to calls that would pass without its host, too."""
-        is_shared = call.port.number == SHARED_PORT and self._draft.protocol(call.port.protocol) != "tcp"
-        return call.tls is not _PLAIN and is_shared and self._draft.ask(IsMoved())
+    def _spare_services(self) -> None:
+        """Let the calls to Kubernetes' Services without proxies pass where a host has taken their whole port.
+
+        A table for HTTP passes the requests to other hosts itself, so it needs to spare only ports without HTTP.
+        """
+        draft = self._draft
+        for claims in self._ports.values():
+            if claims.fallback is None and not claims.hosts:
+                continue
+            addresses = [
+                address
+                for address in list_addresses_with_port(draft, claims.number, only_opaque=claims.fallback is None)
+                if not any(ipaddress.ip_address(address) in network for network in claims.networks)
+            ]
+            if addresses:
+                claims.add_networks(passthrough_chain(draft), addresses)
 
     def _add_encrypting_cluster(self, call: ExternalCall) -> str:
         """Add the cluster for a call with TLS, and return its name; "" for a call without."""
@@ -254,7 +272,7 @@ class EgressChains:
             cluster = self._add_encrypting_cluster(call)
             if draft.protocol(port.protocol) != "tcp":
                 routes = _route_all(cluster) if cluster else _passthrough_routes(draft)
-                self._port(number).add_host(host, [host, *(port.addresses or ())], routes)
+                self._port(number).add_host(host, _list_names(call.host, port), routes)
                 continue
             if port.protocol == TLS and number in mesh_ports and number != _HTTPS_PORT:
                 continue  # Waiting for a handshake would delay the services whose servers speak first.

@@ -1,11 +1,11 @@
-"""Kubernetes' Services without proxies, which stay reachable under the outbound policy registry-only, as in Istio."""
+"""Kubernetes' Services without proxies, which stay reachable under registry-only and beside external hosts."""
 
 from collections.abc import Set
 from typing import NamedTuple
 
 from mesh import naming
 from mesh.services.labels import KUBERNETES_NAMESPACE
-from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME
+from mesh.services.unproxied_pods import OPAQUE_PORTS, PORTS, REGISTRY, SERVICE_NAME
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import EgressFilter
@@ -20,6 +20,8 @@ class Listed(NamedTuple):
     address: str
     namespace: str
     name: str
+    ports: tuple[str, ...]
+    opaque_ports: tuple[str, ...]
 
 
 class Registry(Dependency[tuple[Listed, ...]], frozen=True):
@@ -35,11 +37,25 @@ class Registry(Dependency[tuple[Listed, ...]], frozen=True):
     def extract(self, reply: IndexedCheckServiceNodes) -> tuple[Listed, ...]:
         services = (row.service for row in reply.nodes or () if row.service is not None)
         listed = {
-            Listed(item.address, item.meta.get(KUBERNETES_NAMESPACE, ""), item.meta.get(SERVICE_NAME, ""))
+            Listed(
+                item.address,
+                item.meta.get(KUBERNETES_NAMESPACE, ""),
+                item.meta.get(SERVICE_NAME, ""),
+                tuple(item.meta.get(PORTS, "").split(",")),
+                tuple(item.meta.get(OPAQUE_PORTS, "").split(",")),
+            )
             for item in services
             if item.meta and is_ip_address(item.address)
         }
         return tuple(sorted(listed))
+
+
+def list_addresses_with_port(draft: Draft, port: int, only_opaque: bool) -> list[str]:
+    """Return the addresses that a Pod may call at a port; with `only_opaque`, those that carry no HTTP there."""
+    if KUBERNETES_NAMESPACE not in (draft.service.meta or ()):
+        return []
+    listed = draft.require(Registry(draft.datacenter)) or ()
+    return [item.address for item in listed if str(port) in (item.opaque_ports if only_opaque else item.ports)]
 
 
 def list_open_addresses(draft: Draft, scope: EgressFilter, taken: Set[str]) -> tuple[str, ...]:

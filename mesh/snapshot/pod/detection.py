@@ -8,23 +8,14 @@ import msgspec
 
 from mesh import naming
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
-from mesh.services.central_defaults import DECLARED_PROTOCOLS, PORT_PROTOCOLS
-from mesh.services.pod_addresses import UNDECLARED_PORTS, has_pod_address, list_ports
 from mesh.snapshot.calls.limits import max_headers_kb
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.inbound import InboundPort, local_endpoint
 from mesh.snapshot.parts import AppProtocol, Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy
+from mesh.snapshot.request_ports import has_explicit_protocol, list_undeclared
 
 _VERSIONS: dict[str, AppProtocol] = {"http/1.1": "http", "h2c": "http2"}
 """By the name that Envoy gives them. It takes Redis' `GET key` for HTTP/1.0, so that version stays TCP."""
-
-
-def list_undeclared(draft: Draft) -> frozenset[int]:
-    """Return the ports at which a Pod's proxy recognizes HTTP; a main service has those of no Service, too."""
-    is_counting = draft.registration.reads_http and draft.settings.flag("traffic_stats", default=True)
-    return (
-        list_ports(draft.service, UNDECLARED_PORTS) if is_counting and has_pod_address(draft.service) else frozenset()
-    )
 
 
 def add_detection(draft: Draft, port: InboundPort) -> InboundPort:
@@ -36,7 +27,7 @@ def add_detection(draft: Draft, port: InboundPort) -> InboundPort:
         return port
     local = draft.clusters[draft.local_cluster_name(port.name)]
     to_listener = _add_listener(draft, local)
-    if not isinstance(proxy := port.chain.proxy, TcpProxy) or _has_explicit_protocol(draft, port.name):
+    if not isinstance(proxy := port.chain.proxy, TcpProxy) or has_explicit_protocol(draft, port.name):
         return port
     draft.clusters[local.name] = msgspec.structs.replace(local, protocol="downstream", is_transparent=True)
     proxy = msgspec.structs.replace(proxy, clusters=to_listener)
@@ -73,9 +64,3 @@ def _add_listener(draft: Draft, local: Cluster) -> tuple[WeightedCluster]:
     chains.append(FilterChain(TcpProxy(to_program, idle_timeout=0), naming.DETECTED_STATS))
     draft.listeners.append(Listener(name, "", 0, "inbound", tuple(chains)))
     return (WeightedCluster(name),)
-
-
-def _has_explicit_protocol(draft: Draft, port: str) -> bool:
-    """Return whether an entry or the registration sets one. Beside declared ports, the others are declared as TCP."""
-    protocol = (port and draft.settings.section(PORT_PROTOCOLS).string(port)) or draft.settings.protocol
-    return bool(protocol) and not (protocol == "tcp" and draft.settings.section(DECLARED_PROTOCOLS).items())

@@ -14,13 +14,13 @@ def merge_further_services(draft: Draft, trust_domain: str) -> None:
         add_extensions(further, trust_domain, draft)
         for extension in further.extensions:
             if not extension.upstream and (extension.name, extension.arguments) not in common:
-                draft.extensions.append(msgspec.structs.replace(extension, parts=list_inbound_parts(further)))
+                draft.extensions.append(msgspec.structs.replace(extension, parts=_list_parts(further)))
         draft.missing |= further.missing
         for problem in further.problems:
             draft.add_problem(problem)
 
 
-def list_inbound_parts(draft: Draft) -> tuple[str, ...]:
+def _list_parts(draft: Draft) -> tuple[str, ...]:
     """Return the names that the inbound clusters and route tables of a service can have."""
     ports = ("", *(port.name.lower() for port in draft.service.proxy.local_service_ports or ()))
     tables = [naming.public_routes(port + draft.inbound_suffix) for port in ports]

@@ -26,8 +26,9 @@ from mesh.snapshot.draft import Draft, PodServices
 from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import InboundPort
 from mesh.snapshot.parts import Cluster, FilterChain, KeyPair, TcpProxy
-from mesh.snapshot.pod.detection import add_container_port, add_detection, list_undeclared
+from mesh.snapshot.pod.detection import add_container_port, add_detection
 from mesh.snapshot.pod.intentions import inherit, share_port
+from mesh.snapshot.request_ports import list_undeclared
 from model.budget import charge
 from model.structs.catalog import NodeService
 

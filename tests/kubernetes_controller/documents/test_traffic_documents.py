@@ -258,6 +258,7 @@ SIMPLE = "host: api.example.com, trafficPolicy: {tls: {mode: SIMPLE}}"
         ("{portLevelSettings: [{port: {number: 80}, tls: {mode: DISABLE}}]}", ["simple", "simple"]),
         ("{portLevelSettings: [{port: {number: 443}, tls: {mode: ISTIO_MUTUAL}}]}", ["simple", "mesh"]),
         ("{tls: {mode: SIMPLE, insecureSkipVerify: true}}", ["simple", "simple"]),
+        ("{tls: {mode: SIMPLE}}", ["simple", "simple"]),
         ("{tls: {mode: ISTIO_MUTUAL}}", ["mesh", "mesh"]),
     ],
 )
@@ -273,7 +274,7 @@ def test_tls_for_some_callers_applies_wherever_all_have_weaker(common, modes) ->
 
 @pytest.mark.parametrize(("has_own_rule", "expected"), [(False, [{"Mode": "simple"}]), (True, None)])
 def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_rule, expected) -> None:
-    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", "").replace("80", "8080"))
+    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", ""))
     own = [document("DestinationRule", "shop/api", "{host: api.example.com}")] * has_own_rule
     found = compile_offline([entry, document("DestinationRule", "istio-system/api", f"{{{SIMPLE}}}"), *own])
     gateways = (to_json(item) for key, item in found.entries.items() if key.kind == "terminating-gateway")
@@ -300,6 +301,16 @@ def test_a_route_of_a_service_entry_is_named(others: str) -> None:
     spec = f"{{parentRefs: [{{kind: ServiceEntry, group: networking.istio.io, name: api}}, {others}], rules: [{{}}]}}"
     (problem,) = compile_offline([service("shop/web"), document("TLSRoute", "shop/api", spec)]).problems
     assert "write a VirtualService" in problem.reason
+
+
+async def test_a_service_entry_makes_the_catalog_list_the_services_without_proxies() -> None:
+    cluster, needs = SimulatedCluster(is_mirrored=True), []
+    cluster._sync._services.set_needs = needs.append
+    cluster.add_service("shop/web"), cluster.add_pod("shop/web")
+    await cluster.sync()
+    cluster.apply("networking.istio.io/ServiceEntry", "shop/api", API)
+    await cluster.sync()
+    assert (needs[0].has_registry, needs[-1].has_registry) == (False, True)
 
 
 async def test_an_authorizer_without_a_proxy_gets_instances() -> None:
@@ -339,7 +350,7 @@ def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
     spec = f"{{hosts: [web.shop.global], location: MESH_INTERNAL, resolution: STATIC, {ports}}}"
     rule = document("DestinationRule", "shop/it", "{host: web.shop.global, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}")
     compiled(
-        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
+        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "", "spec.endpoints")
     )
 
 

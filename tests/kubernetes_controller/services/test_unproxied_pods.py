@@ -33,6 +33,8 @@ async def test_pods_without_a_proxy_are_registered_only_while_sidecars_need_them
             assert await registered() == {"old"}
             cluster.sync.set_needs(Needs(has_registry=True))
             assert await registered() == {"10.96.0.5"}
+            (listed,) = await client.get(f"/v1/catalog/service/{REGISTRY}")
+            assert listed["ServiceMeta"]["k8s-service-ports"] == "80"
             cluster.add_pod("default/new", is_ready=False, app="web", version="new")
             assert await registered() == {"old", "10.96.0.5"}
             cluster.add_pod("default/new", app="web", version="new")

@@ -251,6 +251,14 @@ async def test_an_extension_that_cannot_decide_closes_the_port_or_is_reported(
     assert extension["Name"] in problem and ("are denied" if closes else "pass unchecked") in problem
 
 
+@pytest.mark.parametrize(("protocol", "on_failure"), [("http", "close"), ("tcp", "close"), ("http", "open")])
+async def test_the_built_in_proxy_refuses_the_calls_that_a_plugin_should_see(protocol, on_failure):
+    extension = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "OnFailure": on_failure}}
+    snapshot = await compose_guarded(UPGRADED, extension, protocol, reads_http=False)
+    rules = snapshot.listeners[0].chains[0].proxy.authorization
+    assert CallFacts(ServiceRef("shop")).decide(rules).is_allowed == (on_failure == "open")
+
+
 @pytest.mark.parametrize(
     ("extension", "protocol", "reads_http"),
     [(ASKS_BY_HTTP, "http", True), (INBOUND_SCRIPT, "tcp", False), (FOR_SIDECARS[0], "http", False)],

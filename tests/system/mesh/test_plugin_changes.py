@@ -116,7 +116,7 @@ def test_a_plugin_for_requests_closes_a_service_without_http(world):
     world.write(plugin, protocol="tcp")
     assert 200 not in world.settles(0)
     explained = world.agent.cli("explain", "shop", "web")
-    assert explained.returncode and "has no port for HTTP" in " ".join(explained.stdout.split())
+    assert explained.returncode and "has no port with the protocol" in " ".join(explained.stdout.split())
     world.write(plugin)
     world.expect_recovery(409)
 

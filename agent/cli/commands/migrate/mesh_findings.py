@@ -28,6 +28,7 @@ from kubernetes_controller.pods.resources import pod_amounts
 from kubernetes_controller.pods.transparency import forbidding_level
 from mesh.documents.document import DENIES_MORE
 from mesh.documents.istio import gateways, mesh_config
+from mesh.documents.istio.origination import PLAIN_ELSEWHERE
 from mesh.documents.names import ISTIO_ROOT
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
 
@@ -161,6 +162,8 @@ def _check_workload(workload: Workload) -> Iterator[Finding]:
     if str(USER) in users:
         yield Finding(MUST, subject, f"runs as the user {USER} of lictor's proxy, whose connections bypass the mesh")
     meshes = {switch.mesh for switch in switches.find_switches(pod.metadata, namespace)} or switches.MESHES
+    if switches.ISTIO in meshes and takeover.has_unmerged_metrics(pod.metadata.annotations):
+        yield Finding(DIFFERS, subject, takeover.UNMERGED_METRICS)
     for user in (_PROXY_USERS[mesh] for mesh in sorted(meshes) if str(_PROXY_USERS[mesh]) in users):
         advice = f"To keep them outside, set {PREFIX}transparent-proxy-exclude-uids."
         yield Finding(DIFFERS, subject, f"connections of the user {user} no longer bypass the proxy", advice)
@@ -196,6 +199,7 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     for problem in dict.fromkeys(compile_offline(everything, inherited_classes=(switches.ISTIO,)).problems):
         is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
         is_lost |= problem.reason == gateways.NOT_RUN
+        is_lost |= PLAIN_ELSEWHERE in problem.reason and len({item.namespace.name for item in workloads}) > 1
         level = MUST if is_lost or problem.refused or problem.code == DENIES_MORE else DIFFERS
         yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
     for item in objects:

@@ -36,12 +36,11 @@ def _selects_added_labels(policy: Json) -> bool:
     return not ADDED_LABELS.isdisjoint((policy.get("Selector") or {}).get("Labels") or ())
 
 
-def _find_own_plugins(cluster: Inventory) -> list[str]:
-    def names_services(policy: Json) -> bool:
-        has_plugin = any(item.get("Name") == PLUGIN for item in list_items(policy, "EnvoyExtensions"))
-        return has_plugin and bool((policy.get("Selector") or {}).get("Services"))
+def _find_plugins(cluster: Inventory) -> list[str]:
+    def has_plugin(policy: Json) -> bool:
+        return any(item.get("Name") == PLUGIN for item in list_items(policy, "EnvoyExtensions"))
 
-    return [*_uses_extension(PLUGIN)(cluster), *cluster.entries("workload-policy", where=names_services)]
+    return [*_uses_extension(PLUGIN)(cluster), *cluster.entries("workload-policy", where=has_plugin)]
 
 
 def _has_unlimited_target(row: Json) -> bool:
@@ -345,8 +344,8 @@ NOTES = (
     Note(
         "A service's own plugin for HTTP is not skipped",
         "A service with such a plugin and no port for HTTP refuses all calls: set its protocol, or let the plugin "
-        "match only outbound calls. Callers without TLS pass through the plugin, too.",
-        _find_own_plugins,
+        "match only outbound calls. The built-in proxy refuses the calls that a plugin should see.",
+        _find_plugins,
         restricts=True,
     ),
     Note(

@@ -13,12 +13,13 @@ from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import FILTER, LISTENER, Resources
 from mesh.envoy.shared_envoy import HostResources, rename_resources
 from mesh.envoy.translate import translate_snapshot
+from mesh.policies.calls import CallFacts
 from mesh.proxy_code import UNPRIVILEGED, code_of_entry
 from mesh.snapshot.dependencies import PluginModule
 from mesh.wasm.references import Module, ModuleState
-from model.structs.catalog import EnvoyExtension
+from model.structs.catalog import EnvoyExtension, ServiceRef
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
-from tests.mesh.snapshot.world import World
+from tests.mesh.snapshot.world import World, listener
 
 
 def body(resources: Resources, kind: str, name: str) -> Message:
@@ -72,9 +73,10 @@ async def test_no_call_gets_past_a_services_own_plugin_for_requests(entry, argum
     world = World()
     await world.write(**entry, EnvoyExtensions=own_plugin(**arguments))
     snapshot = await world.compose(await world.sidecar("web"))
-    filters = body(translate_snapshot(snapshot), LISTENER, "public_listener").filter_chains[0].filters
-    assert any("lictor.plugin" in item.name for item in filters) == is_refused
-    assert any(text.startswith("a plugin refuses inbound calls: keys") for text in snapshot.problems) == is_refused
+    assert any("keys reads requests" in text and "are denied" in text for text in snapshot.problems) == is_refused
+    if "Protocol" not in entry:
+        authorization = listener(snapshot, "public_listener").chains[0].proxy.authorization
+        assert bool(CallFacts(ServiceRef("shop")).decide(authorization).refusal) == is_refused
 
 
 async def test_callers_without_tls_pass_through_a_services_own_plugin() -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from mesh.documents.names import Names
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
+from mesh.services.unproxied_pods import REGISTRY
 from mesh.snapshot.dependencies import Chain, Endpoints
 from mesh.snapshot.parts import Cluster, Endpoint, Snapshot, TcpProxy
 from tests.mesh.snapshot.world import World, cluster, listener, table
@@ -77,7 +78,6 @@ async def test_another_namespace_opens_a_host_but_does_not_divert_it(world: Worl
 
 
 ORIGINATED = api("team", "resolution: DNS", "{number: 80, name: http, protocol: HTTP, targetPort: 443}")
-MOVED = {"lictor_io__defaults": "istio"}
 
 
 def tls_rule(settings: str = "mode: SIMPLE") -> str:
@@ -92,21 +92,43 @@ async def test_another_namespace_lends_its_tls_but_does_not_choose_the_receiver(
     assert (lent.tls.server_name, lent.tls.identities) == ("api.example", ("cdn.example",))
 
 
-async def test_where_all_calls_pass_only_moved_pods_use_another_namespaces_tls(world: World) -> None:
+async def test_where_all_calls_pass_another_namespaces_tls_takes_no_port(world: World) -> None:
     await world.write(Kind="mesh")
-    other = api("team", "resolution: DNS", "{number: 443, name: web, protocol: HTTP}", name="other")
-    await world.write_documents(ORIGINATED + other + tls_rule(), OneNamespace(), "plain text")
+    await world.write_documents(ORIGINATED + tls_rule(), OneNamespace(), "plain text")
     assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
-    moved = await pod(world, "prod", **MOVED)
-    assert called(moved).tls.server_name == "api.example" and called(moved, "*").name == PASSTHROUGH_HTTP_CLUSTER
-    # A table for port 443 would take the HTTPS of all other hosts for HTTP.
-    assert [item.name for item in moved.routes if item.name.startswith("destinations")] == ["destinations:80"]
 
 
-async def test_a_route_does_not_end_the_tls_of_another_namespaces_host(world: World) -> None:
-    route = "hosts: [api.example], http: [{timeout: 1s, route: [{destination: {host: api.example}}]}]"
-    documents = ORIGINATED + tls_rule() + document("VirtualService", "prod", route)
-    await world.write_documents(documents, OneNamespace(), "plain text")
+async def test_a_final_dot_does_not_lead_around_a_host(world: World) -> None:
+    await world.write_documents(ORIGINATED + tls_rule(), OneNamespace(), "plain text")
+    for namespace in ("team", "prod"):
+        snapshot = await pod(world, namespace)
+        assert called(snapshot, "api.example.") == called(snapshot, "api.example.:80") == called(snapshot)
+
+
+async def test_a_host_leaves_services_without_proxies_their_ports(world: World) -> None:
+    await world.write(Kind="mesh")
+    for number, (ports, opaque) in enumerate((("80", ""), ("80,6379", "80"), ("5432", "")), 1):
+        meta = {"k8s-namespace": "old", "k8s-service-ports": ports, "k8s-opaque-ports": opaque}
+        await world.register(
+            "k8s", "10.0.0.2", ID=str(number), Service=REGISTRY, Address=f"10.96.0.{number}", Meta=meta
+        )
+    documents = api("prod", ports=f"{HTTP}, {{number: 6379}}")
+    documents += api("prod", f"{STATIC}, addresses: [10.96.0.0/24]", "{number: 5432}", "db.example", "db")
+    await world.write_documents(documents + api("prod", STATIC, "{number: 5432}", "all.example", "all"), OneNamespace())
+    chains = outside_chains(await pod(world, "prod"))
+    passing = {key for key, name in chains.items() if name == PASSTHROUGH_CLUSTER}
+    assert passing == {(80, "10.96.0.2"), (6379, "10.96.0.2")} and (6379,) in chains
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec"),
+    [
+        ("VirtualService", "hosts: [api.example], http: [{timeout: 1s, route: [{destination: {host: api.example}}]}]"),
+        ("DestinationRule", "host: api.example, trafficPolicy: {connectionPool: {tcp: {maxConnections: 10}}}"),
+    ],
+)
+async def test_own_documents_do_not_end_the_tls_of_another_namespaces_host(world: World, kind: str, spec: str) -> None:
+    await world.write_documents(ORIGINATED + tls_rule() + document(kind, "prod", spec), OneNamespace(), "plain text")
     routed = called(await pod(world, "prod"))
     assert (routed.discovery, routed.port, routed.tls.server_name) == ("original-destination", 443, "api.example")
 

@@ -57,6 +57,8 @@ def test_linkerds_identity_header_needs_a_declared_protocol(port, count):
         (document("Service", "sessionAffinity: ClientIP"), DIFFERS, "hash of the caller's address"),
         (document("Service", "externalIPs: [192.0.2.1]"), DIFFERS, "go around the mesh"),
         (deployment(metadata="annotations: {sidecar.istio.io/userVolume: x}"), DIFFERS, "userVolume has no effect"),
+        (deployment(metadata="annotations: {prometheus.io/port: '80'}"), DIFFERS, "not merged"),
+        (deployment(metadata="annotations: {prometheus.io/scrape: 'True'}"), DIFFERS, "not merged"),
         (deployment("ports: [{containerPort: 20000}]"), MUST, "port 20000"),
         (deployment("securityContext: {runAsUser: 5995}"), MUST, "bypass the mesh"),
         (deployment("args: ['curl -X POST localhost:15020/quitquitquit']"), MUST, "localhost:15020"),
@@ -126,6 +128,16 @@ def test_the_port_of_a_breaker_is_not_balanced_by_connection():
     service = document("Service", "ports: [{port: 80}]")
     service["metadata"]["annotations"] = {"balancer.linkerd.io/failure-accrual": "consecutive"}
     assert not any("balanced" in found.text for found in review_objects([SHOP, deployment(), service]).findings)
+
+
+@pytest.mark.parametrize(("namespace", "level"), [("shop", DIFFERS), ("team", MUST)])
+def test_tls_that_other_namespaces_would_lose_needs_a_change(namespace, level):
+    version, caller = "networking.istio.io/v1", deployment()
+    caller["metadata"]["namespace"] = namespace
+    entry = document("ServiceEntry", "{hosts: [api.example], ports: [{number: 80, protocol: HTTP}]}", version)
+    rule = document("DestinationRule", "{host: api.example, trafficPolicy: {tls: {mode: SIMPLE}}}", version)
+    findings = review_objects([SHOP, deployment(), caller, entry, rule]).findings
+    assert [finding.level for finding in findings if "plain text" in finding.text] == [level]
 
 
 def test_a_pod_that_requires_identities_at_some_ports_is_closed_to_plain_callers():

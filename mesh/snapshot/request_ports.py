@@ -1,0 +1,34 @@
+"""The ports of a sidecar's service at which its proxy sees requests: by their protocol, or by recognizing them."""
+
+from mesh.chains import L7_PROTOCOLS
+from mesh.services.central_defaults import DECLARED_PROTOCOLS, PORT_PROTOCOLS
+from mesh.services.pod_addresses import UNDECLARED_PORTS, has_pod_address, list_ports
+from mesh.snapshot.draft import Draft
+
+
+def list_undeclared(draft: Draft) -> frozenset[int]:
+    """Return the ports at which a Pod's proxy recognizes HTTP; a main service has those of no Service, too."""
+    is_counting = draft.registration.reads_http and draft.settings.flag("traffic_stats", default=True)
+    return (
+        list_ports(draft.service, UNDECLARED_PORTS) if is_counting and has_pod_address(draft.service) else frozenset()
+    )
+
+
+def has_explicit_protocol(draft: Draft, port: str) -> bool:
+    """Return whether an entry or the registration sets one. Beside declared ports, the others are declared as TCP."""
+    protocol = _find_protocol(draft, port)
+    return bool(protocol) and not (protocol == "tcp" and draft.settings.section(DECLARED_PROTOCOLS).items())
+
+
+def has_port_for_requests(draft: Draft) -> bool:
+    """Return whether any port of a sidecar's service speaks HTTP, or is one at which its proxy recognizes HTTP."""
+    proxy, undeclared = draft.service.proxy, list_undeclared(draft)
+    ports = {"": proxy.local_service_port, **{item.name.lower(): item.port for item in proxy.local_service_ports or ()}}
+    return any(
+        _find_protocol(draft, name) in L7_PROTOCOLS or (number in undeclared and not has_explicit_protocol(draft, name))
+        for name, number in ports.items()
+    )
+
+
+def _find_protocol(draft: Draft, port: str) -> str:
+    return (port and draft.settings.section(PORT_PROTOCOLS).string(port)) or draft.settings.protocol
