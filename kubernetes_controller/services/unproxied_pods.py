@@ -126,18 +126,19 @@ def registry_registrations(service: Service, targets: Sequence[UnproxiedEndpoint
     addresses of Pods count.
     """
     namespace, name = service.metadata.key
+    ports = [port for port in service.spec.ports if port.protocol == "TCP"][:MAX_PORTS]
+    numbers: dict[str, Mapping[str, int]] = {}  # By address and name.
     if service.spec.cluster_ip in ("", "None"):
-        pods = (item.pod for item in targets if item.pod is not None and not item.pod.spec.host_network)
-        addresses = [pod.status.pod_ip for pod in pods if pod.status.pod_ip]
-    else:
-        addresses = [service.spec.cluster_ip] if is_open else []
-    meta = _describe_origin(service)
-    if service.spec.cluster_ip not in ("", "None"):
-        ports = [port for port in service.spec.ports if port.protocol == "TCP"][:MAX_PORTS]
-        meta[PORTS] = ",".join(str(port.port) for port in ports)
-        meta[OPAQUE_PORTS] = ",".join(str(port.port) for port in ports if port_protocol(port) == "tcp")
+        for item in targets:
+            if item.pod is not None and item.pod.status.pod_ip and not item.pod.spec.host_network:
+                numbers[item.pod.status.pod_ip] = item.ports
+    elif is_open:
+        numbers[service.spec.cluster_ip] = {port.name: port.port for port in ports}
     result: Registrations = {}
-    for address in addresses:
+    for address, by_name in numbers.items():
+        served = {str(by_name[port.name]): port_protocol(port) for port in ports if port.name in by_name}
+        opaque = (number for number, protocol in served.items() if protocol == "tcp")
+        meta = {**_describe_origin(service), PORTS: ",".join(served), OPAQUE_PORTS: ",".join(opaque)}
         instance = {"ID": f"{name}.{namespace}.svc-{address}", "Service": REGISTRY, "Address": address}
         result |= external_registration({**instance, "Meta": meta}, namespace, True)
     return result

@@ -87,8 +87,12 @@ def check_proxy(
     for problem in state.problems or ():
         if problem in failures or (failures and problem.startswith(MODULE_PROBLEM)):
             continue
-        if is_inbound and problem.startswith("extension ") and problem.endswith(DENIED):
-            findings.add(_rate_closed_port(registration, state), "proxy-problem", f"At the proxy {proxy_id}, {problem}")
+        if problem.startswith("extension ") and problem.endswith(DENIED):
+            text = f"At the proxy {proxy_id}, {problem}"
+            if is_inbound and " to port " in problem:
+                findings.add(_rate_closed_port(registration, state), "proxy-problem", text)
+            elif not is_inbound and problem.endswith(f" the upstream {service} {DENIED}"):
+                findings.fault("proxy-problem", text)
             continue
         if not (
             service in problem or PUBLIC_LISTENER in problem or problem.startswith((_PROXY_CONTEXT, MODULE_PROBLEM))

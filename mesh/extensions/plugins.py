@@ -84,6 +84,13 @@ class Plugin(Arguments, frozen=True):
             return False
         return self.pull_policy == "always" or (not self.pull_policy and image is not None and image.tag == LATEST)
 
+    def matches(self, direction: str, port: int) -> bool:
+        """Return whether it is for the calls of a direction to a port; 0 stands for one that is unknown."""
+        return not self.match or any(
+            item.listener in ("", direction) and (not port or not item.ports or port in item.ports)
+            for item in self.match
+        )
+
     def describe_failure(self, is_certain: bool = True) -> str:
         """Return the beginning of a proxy's problem while the plugin does not run, or may not."""
         sides = {item.listener for item in self.match or [PluginMatch()] if not item.ports}

@@ -83,9 +83,9 @@ def guards_as_in_consul(draft: Draft) -> bool:
 def requires_request_filter(draft: Draft) -> bool:
     """Return whether no request may reach a sidecar's service unread.
 
-    That holds for lictor's plugins unless they may fail open, and wherever Consul would configure no such proxy.
+    That holds for lictor's plugins, and wherever Consul would configure no such proxy.
     """
-    if any(isinstance(item, Plugin) and item.guards_requests for _, item in list_used_extensions(draft)):
+    if any(isinstance(item, Plugin) and item.reads_inbound_requests for _, item in list_used_extensions(draft)):
         return True
     for extension in draft.service.proxy.envoy_extensions or ():
         kind, arguments = KINDS.get(extension.name), Settings(extension.arguments, "", lambda _: None)

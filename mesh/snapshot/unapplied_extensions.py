@@ -30,17 +30,39 @@ def is_required(draft: Draft, extension: EnvoyExtension) -> bool:
 
 def check_extensions_at(draft: Draft, port: int, protocol: str) -> bool:
     """Report the extensions that cannot decide about the calls to a port; returns whether calls may pass."""
-    may_pass = True
+    may_pass, service = True, draft.service.proxy.destination_service_name
     for extension, arguments in list_used_extensions(draft):
+        if isinstance(arguments, Plugin) and not arguments.matches("inbound", port):
+            continue
         obstacle = _find_obstacle(draft, arguments, protocol)
         if isinstance(arguments, Plugin) and is_unserved(draft, extension, arguments):
-            obstacle = f'{arguments.label} reads requests, but the service has no port with the protocol "http"'
+            obstacle = f'{arguments.label} reads requests, but {service} has no port with the protocol "http"'
         if obstacle:
-            closes = is_required(draft, extension) or (isinstance(arguments, Plugin) and arguments.on_failure != "open")
-            effect = DENIED if closes else "pass unchecked, as it is not Required"
-            draft.add_problem(f"extension {extension.name}: {obstacle}, so calls to port {port} {effect}")
-            may_pass = may_pass and not closes
+            may_pass &= _report(draft, extension, arguments, obstacle, f"port {port}")
     return may_pass
+
+
+def check_outbound_plugins(draft: Draft, upstream: str, port: int, has_requests: bool) -> bool:
+    """Report the plugins that the built-in proxy cannot run for an upstream; returns whether calls may pass."""
+    may_pass = True
+    for extension, plugin in list_used_extensions(draft) if not draft.registration.reads_http else ():
+        if (
+            isinstance(plugin, Plugin)
+            and plugin.matches("outbound", port)
+            and (has_requests or plugin.protocol == "tcp")
+        ):
+            may_pass &= _report(draft, extension, plugin, "it needs Envoy", f"the upstream {upstream}")
+    return may_pass
+
+
+def _report(draft: Draft, extension: EnvoyExtension, arguments: Arguments, obstacle: str, target: str) -> bool:
+    """Add the problem of an extension that does not see the calls to a target; returns whether they may pass."""
+    is_plugin = isinstance(arguments, Plugin)
+    closes = is_required(draft, extension) or (isinstance(arguments, Plugin) and arguments.on_failure != "open")
+    reason = "its OnFailure is open" if is_plugin else "it is not Required"
+    effect = DENIED if closes else f"pass unchecked, as {reason}"
+    draft.add_problem(f"extension {extension.name}: {obstacle}, so calls to {target} {effect}")
+    return not closes
 
 
 def list_used_extensions(draft: Draft) -> Iterator[tuple[EnvoyExtension, Arguments]]:

@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh import naming
-from mesh.chains import UDP
+from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.naming import (
     PREPARED_QUERY,
 )
@@ -30,6 +30,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
+from mesh.snapshot.unapplied_extensions import check_outbound_plugins
 from model.go.durations import SECOND
 from model.structs.catalog import ServiceRef, Upstream
 from model.structs.discovery_chain import CompiledDiscoveryChain
@@ -53,6 +54,9 @@ class Upstreams:
         settings = self._settings(upstream)
         traffic = self._traffic(upstream, settings)
         if traffic is None:
+            return
+        has_requests = traffic.declared_protocol in L7_PROTOCOLS or settings.protocol in L7_PROTOCOLS
+        if not check_outbound_plugins(self._draft, _service_label(upstream), upstream.local_bind_port, has_requests):
             return
         chains = self._traffic_chains(upstream, traffic)
         address = self._draft.socket_path(upstream.local_bind_socket_path) or upstream.local_bind_address or "127.0.0.1"

@@ -41,12 +41,12 @@ def strengthen_tls(
     is_unverified = tls.peek("mode") == "SIMPLE" and tls.peek("insecureSkipVerify") is True
     wanted = TLS_STRENGTHS["insecure" if is_unverified else "simple"]
     if weaker := [key for key, strength in strengths.items() if strength < wanted]:
-        document.note(tls.path, "applies to all callers, as it has no counterpart for some only")
+        document.note(tls.path, "applies to all callers: lictor cannot limit TLS to some")
         setting = _read_setting(document, earlier, tls)
         settings = (msgspec.structs.replace(setting, port=number, subset=name) for number, name in weaker)
         _add(document, draft, service, *settings)
     else:
-        document.note(tls.path, "has no counterpart for some callers only: they use the TLS that all others use")
+        document.note(tls.path, "has no effect: lictor cannot limit TLS to some callers, and all have TLS already")
         tls.ignore()
 
 
@@ -150,7 +150,9 @@ def _note_other_namespaces(document: Document, external: ExternalHost, settings:
     ]
     if plain:
         calls = f"the calls to port {', '.join(plain)} of {host} from other namespaces than {owner}"
-        advice = f"move it and its ServiceEntry to {ISTIO_ROOT}, or give that exportTo ['.'] if no other calls it"
+        advice = (
+            f"move it and its ServiceEntry to {ISTIO_ROOT}, or set exportTo ['.'] if no other namespace calls the host"
+        )
         document.note("", f"leaves {calls} {PLAIN_ELSEWHERE}: {advice}")
 
 
@@ -163,7 +165,12 @@ def inherit_tls(draft: Draft) -> None:
     for service, (document, source) in draft.external.derived.items():
         external, original = draft.external.by_service[service], draft.external.by_service[source]
         is_binding = original.all_namespaces or original.owner == external.owner
-        if external.tls or (is_binding and service in draft.ruled_services):
+        if external.tls:
+            continue
+        if is_binding and service in draft.ruled_services:
+            if any(setting.mode != "none" for setting in original.tls or ()):
+                calls = f"the calls from {external.owner} to {external.host} are in plain text"
+                document.note("", f"{calls}: as in Istio, a rule without tls replaces the wider rule that has it")
             continue
         if is_binding:
             settings = [setting for setting in original.tls or () if not setting.subset]

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.documents.document import Document, Fields
+from mesh.documents.document import DENIES_MORE, Document, Fields
 from mesh.documents.draft import Draft, emit_policies
 from mesh.documents.istio.extensions import read_choice, read_mode
 from mesh.documents.istio.policy_scope import TargetSelector, parse_selector, resolve_selector
@@ -61,15 +61,21 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> ResolvedPolic
     if parsed.selector.targets and not scope.gateways:  # It is for the calls to a Service, not for those of its Pods.
         match = [PluginMatch("inbound", item.ports) for item in plugin.match or [PluginMatch()]]
         plugin = msgspec.structs.replace(plugin, match=match)
-        for service in scope.services if plugin.guards_requests else ():
-            if document.names.is_opaque(service):
-                reason = f"reads requests, so {service} refuses all calls unless it has a port for HTTP"
-                document.note(parsed.selector.targets[0].field, reason)
+        for target in parsed.selector.targets if plugin.guards_requests else ():
+            if target.kind == "Service" and _has_only_tcp_ports(document, target.name):
+                reason = f"has no port for HTTP, so {target.name} refuses all calls: the plugin would see none"
+                document.note(target.field, reason, DENIES_MORE)
     extension = EnvoyExtension(name=PLUGIN, arguments=plugin.to_arguments() or None)
     policy = WorkloadPolicyConfigEntry(envoy_extensions=[extension])
     if (plugin.url or plugin.lua) and document.names.in_kubernetes and document.reference.namespace != ISTIO_ROOT:
         policy = mark_entry(policy)
     return ResolvedPolicies([(scope, policy)])
+
+
+def _has_only_tcp_ports(document: Document, service: str) -> bool:
+    names, namespace = document.names, document.reference.namespace
+    numbers = names.port_numbers(namespace, service)
+    return bool(numbers) and all(names.is_tcp_port(namespace, service, number) for number in numbers)
 
 
 def _read_match(item: Fields) -> PluginMatch:

@@ -171,7 +171,7 @@ def add_plugins(listener: Message, direction: str, extensions: Sequence[Extensio
 
     def add_filters(chain: Message, proxy: Message) -> None:
         for plugin, filter_ in plugins:
-            if not _matches(plugin, direction, _port(listener, chain, proxy, plugin, direction)):
+            if not plugin.matches(direction, _port(listener, chain, proxy, plugin, direction)):
                 continue
             if plugin.protocol == "tcp":
                 pending.append((chain, filter_, _position(plugin.phase)))
@@ -196,9 +196,3 @@ def _port(listener: Message, chain: Message, proxy: Message, plugin: Plugin, dir
     is_redirected = any(item.name.endswith(".original_dst") for item in listener.listener_filters)
     own_port = 0 if is_redirected else listener.address.socket_address.port_value
     return int(chain.filter_chain_match.destination_port.value or own_port)
-
-
-def _matches(plugin: Plugin, direction: str, port: int) -> bool:
-    return not plugin.match or any(
-        item.listener in ("", direction) and (not port or not item.ports or port in item.ports) for item in plugin.match
-    )

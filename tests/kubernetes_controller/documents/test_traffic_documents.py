@@ -284,6 +284,22 @@ def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_
     assert remarks == ([] if has_own_rule else [True])
 
 
+def test_a_rule_that_replaces_the_tls_of_the_whole_mesh_is_reported() -> None:
+    entry = document("ServiceEntry", "istio-system/api", API.replace("exportTo: [.],", ""))
+    common, own = (("istio-system/api", f"{{{SIMPLE}}}"), ("shop/api", "{host: api.example.com}"))
+    (problem,) = compile_offline([entry, *(document("DestinationRule", *item) for item in (common, own))]).problems
+    assert problem.document.namespace == "shop" and "are in plain text" in problem.reason
+
+
+def test_a_plugin_that_closes_a_service_is_reported() -> None:
+    db, web = service("shop/db", 5432), service("shop/web", 80)
+    db["spec"]["ports"][0]["name"] = "tcp"
+    spec = "{targetRefs: [{kind: Service, name: web}, {kind: Service, name: db}], url: 'file:///a.wasm'}"
+    plugin = document("WasmPlugin", "shop/a", spec) | {"apiVersion": "extensions.istio.io/v1alpha1"}
+    problems = compile_offline([db, web, plugin]).problems
+    assert [problem.field for problem in problems if "refuses all calls" in problem.reason] == ["spec.targetRefs[1]"]
+
+
 def test_a_rule_for_the_whole_mesh_does_not_end_the_mutual_tls_of_another_namespaces_host() -> None:
     endpoints = "endpoints: [{address: 192.0.2.1, serviceAccount: db}], ports: [{number: 80, protocol: HTTP}]"
     spec = f"{{hosts: [db.example], location: MESH_INTERNAL, resolution: STATIC, {endpoints}}}"

@@ -251,6 +251,28 @@ async def test_an_extension_that_cannot_decide_closes_the_port_or_is_reported(
     assert extension["Name"] in problem and ("are denied" if closes else "pass unchecked") in problem
 
 
+@pytest.mark.parametrize(
+    ("protocol", "arguments", "is_open"),
+    [
+        ("http", {}, False),
+        ("tcp", {}, True),
+        ("http", {"OnFailure": "open"}, True),
+        ("http", {"Match": [{"Ports": [1]}]}, True),
+    ],
+)
+async def test_the_built_in_proxy_closes_the_upstreams_that_a_plugin_should_see(protocol, arguments, is_open):
+    world = GatedWorld()
+    world.reads_http = False
+    extension = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", **arguments}}
+    await world.write(Kind="service-defaults", Name="web", EnvoyExtensions=[extension])
+    await world.write(Kind="service-defaults", Name="db", Protocol=protocol)
+    snapshot = await world.compose(
+        await world.sidecar("web", Upstreams=[{"DestinationName": "db", "LocalBindPort": 9}])
+    )
+    assert any(item.upstream == "db" for item in snapshot.listeners) == is_open
+    assert any("the upstream db are denied" in problem for problem in snapshot.problems) != is_open
+
+
 @pytest.mark.parametrize(("protocol", "on_failure"), [("http", "close"), ("tcp", "close"), ("http", "open")])
 async def test_the_built_in_proxy_refuses_the_calls_that_a_plugin_should_see(protocol, on_failure):
     extension = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "OnFailure": on_failure}}

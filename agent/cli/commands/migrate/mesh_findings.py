@@ -30,7 +30,9 @@ from mesh.documents.document import DENIES_MORE
 from mesh.documents.istio import gateways, mesh_config
 from mesh.documents.istio.origination import PLAIN_ELSEWHERE
 from mesh.documents.names import ISTIO_ROOT
+from mesh.policies.selection import REGISTRY_ONLY
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
+from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
 _PROXY_USERS = {switches.ISTIO: 1337, switches.LINKERD: 2102}
@@ -196,10 +198,13 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     pods = (admit(workload.raw, injection, workload.namespace)[0] or workload.raw for workload in workloads)
     others = [item for item in objects if item.get("kind") != "Pod"]
     everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
-    for problem in dict.fromkeys(compile_offline(everything, inherited_classes=(switches.ISTIO,)).problems):
+    compiled = compile_offline(everything, inherited_classes=(switches.ISTIO,))
+    is_closed = any(map(_closes_the_mesh, compiled.entries.values()))
+    has_other_callers = len({item.namespace.name for item in workloads}) > 1
+    for problem in dict.fromkeys(compiled.problems):
         is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
         is_lost |= problem.reason == gateways.NOT_RUN
-        is_lost |= PLAIN_ELSEWHERE in problem.reason and len({item.namespace.name for item in workloads}) > 1
+        is_lost |= PLAIN_ELSEWHERE in problem.reason and has_other_callers and not is_closed
         level = MUST if is_lost or problem.refused or problem.code == DENIES_MORE else DIFFERS
         yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
     for item in objects:
@@ -207,6 +212,13 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
         if group.endswith((".istio.io", "linkerd.io")) and not is_watched(group, kind):
             about = msgspec.convert(_without_nulls(item.get("metadata") or {}), Metadata)
             yield Finding(DIFFERS, _subject(item, about), "has no effect: lictor does not read this kind")
+
+
+def _closes_the_mesh(entry: object) -> bool:
+    """Return whether an entry gives all namespaces the outbound policy registry-only."""
+    if not isinstance(entry, WorkloadPolicyConfigEntry) or entry.egress is None:
+        return False
+    return entry.selector.all_namespaces and entry.egress.outbound_policy == REGISTRY_ONLY
 
 
 def _check_settings(

@@ -203,11 +203,11 @@ def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: 
         if rule.callers is None or not rule.callers.labels:
             originate_tls(document, draft, host.service, tls, number, subset)
         elif tls.peek("mode") in (None, "DISABLE"):
-            document.note(tls.path, "has no counterpart for some callers only")
+            document.note(tls.path, "has no effect: lictor cannot turn TLS off for some callers only")
             continue
         elif document.is_earlier:
             until = "until you change the document or create it again"
-            document.note(tls.path, f"has no counterpart for some callers only, and no effect {until}")
+            document.note(tls.path, f"has no effect {until}; then it applies to all callers")
             continue
         else:
             strengthen_tls(document, draft, host.service, tls, number, subset, earlier)

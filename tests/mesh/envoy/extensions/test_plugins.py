@@ -66,6 +66,7 @@ def own_plugin(**arguments: Any) -> list[dict[str, Any]]:
         ({"Kind": "service-defaults", "Name": "web", "Protocol": "http"}, {}, False),
         ({"Kind": "service-defaults", "Name": "web"}, {"OnFailure": "open"}, False),
         ({"Kind": "service-defaults", "Name": "web"}, {"Match": [{"Listener": "outbound"}]}, False),
+        ({"Kind": "service-defaults", "Name": "web"}, {"Match": [{"Ports": [1]}]}, False),
         ({"Kind": "proxy-defaults", "Name": "global"}, {}, False),
     ],
 )
@@ -79,11 +80,12 @@ async def test_no_call_gets_past_a_services_own_plugin_for_requests(entry, argum
         assert bool(CallFacts(ServiceRef("shop")).decide(authorization).refusal) == is_refused
 
 
-async def test_callers_without_tls_pass_through_a_services_own_plugin() -> None:
+@pytest.mark.parametrize("on_failure", ["close", "open"])
+async def test_callers_without_tls_pass_through_a_services_own_plugin(on_failure) -> None:
     world = World()
     await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
     defaults = {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "MutualTLSMode": "permissive"}
-    await world.write(**defaults, EnvoyExtensions=own_plugin())
+    await world.write(**defaults, EnvoyExtensions=own_plugin(OnFailure=on_failure))
     snapshot = await world.compose(await world.sidecar("web", Mode="transparent"))
     chains = body(translate_snapshot(snapshot), LISTENER, "public_listener").filter_chains
     (plain,) = (chain for chain in chains if not chain.HasField("transport_socket"))
