@@ -23,7 +23,6 @@ ALONE = (
     "tests/system/kubernetes/test_gateway_conformance.py",  # Its time limits are fixed; a starved Envoy misses them.
     "tests/system/kubernetes/workloads/",  # Beside other tests, a real node takes twice as long.
     "tests/system/kubernetes/life/",
-    "tests/system/cluster/careless/",  # Beside the recorded meshes, each of its many restarts takes a minute.
     "tests/system/cluster/overload/test_floods.py",  # A flood needs a core, and yields it to any other test.
     "tests/system/cluster/overload/test_ports.py",
     "tests/system/benchmarks/test_overload_benchmark.py",

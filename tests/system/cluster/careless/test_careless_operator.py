@@ -29,7 +29,8 @@ def draw_procedures(random):
         yield from random.sample(chosen, len(chosen))
 
 
-@pytest.mark.timeout(MINUTES * 60 + 1200)
+# Each step has a deadline of its own. On a crowded machine each of some thirty restarts can take a minute.
+@pytest.mark.timeout(MINUTES * 60 + 2700)
 def test_a_careless_operator_loses_nothing(tmp_path):
     need_program("curl"), need_program(str(Path(sys.executable).with_name("envoy")))
     with Network() as network:
