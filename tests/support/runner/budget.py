@@ -8,8 +8,8 @@ from enum import Enum
 from tests.support.runner.areas import find_changed_folders, select_within
 from tests.support.runner.records import UNRECORDED, Record
 
-CORES, WORKERS = 2, 6
-"""The machine on which durations are recorded, and for which they are estimated."""
+CORES, WORKERS = 2, 4
+"""The machine for which durations are estimated. With more workers, clusters starve until their own deadlines pass."""
 BUDGET_MINUTES = 18
 """For the system tests of one `.ci/run`."""
 PART_MINUTES = 28

@@ -11,8 +11,8 @@ from tests.support.runner.records import Record, read_records
 from tests.support.sources import list_sources
 from tests.support.tools import ROOT
 
-ONE_MINUTE = Record(seconds=360, cpu=0, serial=1)
-"""It keeps all six workers busy for a minute."""
+ONE_MINUTE = Record(seconds=240, cpu=0, serial=1)
+"""It keeps all four workers busy for a minute."""
 
 
 def make_records(count):
@@ -27,7 +27,7 @@ def make_records(count):
         ({"a": Record(seconds=360, cpu=360, serial=1)}, 3),
         ({"a": Record(300, 0, 300), "b": Record(300, 0, 300)}, 5),
         ({"a": Record(300, 0, 300, "shared"), "b": Record(300, 0, 300, "shared")}, 10),
-        ({"a": ONE_MINUTE, ALONE[0]: ONE_MINUTE}, 7),
+        ({"a": ONE_MINUTE, ALONE[0]: ONE_MINUTE}, 5),
     ],
     ids=["nothing", "workers", "cores", "side by side", "one group", "alone"],
 )
@@ -39,7 +39,7 @@ def test_the_estimate_follows_the_tightest_limit(records, minutes):
 def test_the_cost_does_not_grow_with_the_number_of_tests(count):
     records = make_records(count)
     assert len(budget.fill_budget(records, records, 10)) == 10
-    assert len(budget.fill_budget(records, {}, 10)) == 30, "unrecorded modules have a cost, too"
+    assert len(budget.fill_budget(records, {}, 10)) == 20, "unrecorded modules have a cost, too"
 
 
 def test_a_smaller_module_takes_the_place_of_one_that_does_not_fit():
