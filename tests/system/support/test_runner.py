@@ -46,7 +46,7 @@ class Project:
         self.write("pytest.ini", "[pytest]\naddopts = --basetemp=.git/tmp\n")
         for module in MODULES.values():
             self.write(module, PASSES)
-        write_records(root, dict.fromkeys(MODULES.values(), Record(seconds=360, cpu=0, serial=1)))
+        write_records(root, dict.fromkeys(MODULES.values(), Record(seconds=240, cpu=0, serial=1)))
         self.commit()
 
     def write(self, name, text):
@@ -121,7 +121,7 @@ def test_retries_and_durations_are_reported(project):
     records = read_records(project.root)
     assert records[MODULES["cli"]].cpu >= 1, "the CPU time of a child process counts"
     assert records[MODULES["cli"]].group == "story"
-    assert records[MODULES["ui"]].seconds == 360, "a failure is no measurement"
+    assert records[MODULES["ui"]].seconds == 240, "a failure is no measurement"
 
 
 def test_a_process_that_a_test_leaves_behind_is_killed_and_fails_the_run(project):
