@@ -1,7 +1,7 @@
 """Derives from Kubernetes objects what would behave otherwise under lictor than under Istio or Linkerd. Pure."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -30,7 +30,7 @@ from mesh.documents.document import DENIES_MORE
 from mesh.documents.istio import gateways, mesh_config
 from mesh.documents.istio.origination import PLAIN_ELSEWHERE
 from mesh.documents.names import ISTIO_ROOT
-from mesh.policies.selection import REGISTRY_ONLY
+from mesh.policies.selection import ALLOW_ANY, REGISTRY_ONLY
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
@@ -199,7 +199,7 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     others = [item for item in objects if item.get("kind") != "Pod"]
     everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
     compiled = compile_offline(everything, inherited_classes=(switches.ISTIO,))
-    is_closed = any(map(_closes_the_mesh, compiled.entries.values()))
+    is_closed = _is_registry_only(compiled.entries.values())
     has_other_callers = len({item.namespace.name for item in workloads}) > 1
     for problem in dict.fromkeys(compiled.problems):
         is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
@@ -214,11 +214,14 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
             yield Finding(DIFFERS, _subject(item, about), "has no effect: lictor does not read this kind")
 
 
-def _closes_the_mesh(entry: object) -> bool:
-    """Return whether an entry gives all namespaces the outbound policy registry-only."""
-    if not isinstance(entry, WorkloadPolicyConfigEntry) or entry.egress is None:
-        return False
-    return entry.selector.all_namespaces and entry.egress.outbound_policy == REGISTRY_ONLY
+def _is_registry_only(entries: Iterable[object]) -> bool:
+    """Return whether the mesh's outbound policy is registry-only, and no Sidecar sets another."""
+    policies = [
+        (entry.is_default, entry.egress.outbound_policy)
+        for entry in entries
+        if isinstance(entry, WorkloadPolicyConfigEntry) and entry.egress is not None
+    ]
+    return (True, REGISTRY_ONLY) in policies and all(policy != ALLOW_ANY for _, policy in policies)
 
 
 def _check_settings(

@@ -130,13 +130,30 @@ def test_the_port_of_a_breaker_is_not_balanced_by_connection():
     assert not any("balanced" in found.text for found in review_objects([SHOP, deployment(), service]).findings)
 
 
-@pytest.mark.parametrize(("namespace", "level"), [("shop", DIFFERS), ("team", MUST)])
-def test_tls_that_other_namespaces_would_lose_needs_a_change(namespace, level):
+CLOSED_MESH = {
+    "apiVersion": "v1",
+    "kind": "ConfigMap",
+    "metadata": {"namespace": "istio-system", "name": "istio"},
+    "data": {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"},
+}
+OPEN_SIDECAR = document("Sidecar", "outboundTrafficPolicy: {mode: ALLOW_ANY}", "networking.istio.io/v1")
+
+
+@pytest.mark.parametrize(
+    ("namespace", "others", "level"),
+    [
+        ("shop", [], DIFFERS),
+        ("team", [], MUST),
+        ("team", [CLOSED_MESH], DIFFERS),
+        ("team", [CLOSED_MESH, OPEN_SIDECAR], MUST),
+    ],
+)
+def test_tls_that_other_namespaces_would_lose_needs_a_change(namespace, others, level):
     version, caller = "networking.istio.io/v1", deployment()
     caller["metadata"]["namespace"] = namespace
     entry = document("ServiceEntry", "{hosts: [api.example], ports: [{number: 80, protocol: HTTP}]}", version)
     rule = document("DestinationRule", "{host: api.example, trafficPolicy: {tls: {mode: SIMPLE}}}", version)
-    findings = review_objects([SHOP, deployment(), caller, entry, rule]).findings
+    findings = review_objects([SHOP, deployment(), caller, entry, rule, *others]).findings
     assert [finding.level for finding in findings if "plain text" in finding.text] == [level]
 
 
