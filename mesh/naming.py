@@ -544,13 +544,20 @@ def container_port_cluster(number: int) -> str:
     return f"{OTHER_PORTS_CLUSTER}-{number}"
 
 
-def detection(local_cluster: str) -> str:
-    """Return the name of the internal listener in front of a local cluster, and of its own cluster and routes."""
-    return f"{_DETECTION}{local_cluster}"
+def detection(target: str) -> str:
+    """Return the name of an internal listener that recognizes HTTP, and of the cluster that leads to it.
+
+    The `target` is a local cluster, whose routes then have that name, too, or the table from `destination_routes`.
+    """
+    return f"{_DETECTION}{target}"
 
 
 def is_detection(name: str) -> bool:
-    return name.startswith(detection(LOCAL_CLUSTER))
+    return name.startswith(detection(LOCAL_CLUSTER)) or is_outbound_detection(name)
+
+
+def is_outbound_detection(name: str) -> bool:
+    return name.startswith(detection(_DESTINATIONS))
 
 
 def inner_tls_cluster(digest: str) -> str:
@@ -573,6 +580,7 @@ PERMISSIVE_LISTENER = "permissive_public_listener"
 OUTBOUND_LISTENER = "outbound_listener"
 PREPARED_QUERY = "prepared_query"
 _DETECTION = "detection_"
+_DESTINATIONS = "destinations:"
 _EXPOSED_PATH = "exposed_path"
 _OWN_PREFIXES = (PUBLIC_LISTENER, OUTBOUND_LISTENER, _EXPOSED_PATH, detection(LOCAL_CLUSTER))
 """The beginnings by which a proxy's own listeners and route tables are recognized."""
@@ -650,7 +658,7 @@ def _path_label(path: str) -> str:
 
 def destination_routes(port: int) -> str:
     """Return the route table for HTTP calls to addresses outside the mesh."""
-    return f"destinations:{port}"
+    return f"{_DESTINATIONS}{port}"
 
 
 def gateway_routes(port: int, listener: str | None = None) -> str:

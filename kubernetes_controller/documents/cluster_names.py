@@ -201,6 +201,19 @@ class ClusterNames(Names):
         ports = service.spec.ports if service is not None else ()
         return any(port.port == number and port_protocol(port) == "tcp" for port in ports)
 
+    def undeclared_ports(self, namespace: str) -> list[tuple[str, str, int]]:
+        """Return the TCP ports without a protocol of the Services with a selector, in a namespace or in all for "".
+
+        Of a Service that has no Pod in the mesh yet, only the first port is known to the mesh.
+        """
+        groups = [self._selectable.get(namespace, [])] if namespace else self._selectable.values()
+        result: list[tuple[str, str, int]] = []
+        for service in (service for group in groups for service in group):
+            ports = [port for port in service.spec.ports if port.protocol == "TCP"]
+            known = ports if self._mesh_services.name(service.metadata.key) else ports[:1]
+            result += ((*service.metadata.key, port.port) for port in known if not port_protocol(port))
+        return sorted(result)
+
     def is_applied(self) -> bool:
         """Return True: Kubernetes has accepted its documents."""
         return True

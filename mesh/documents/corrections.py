@@ -15,9 +15,12 @@ KINDS = frozenset(
         ("specs.smi-spec.io", "HTTPRouteGroup"),
         ("access.smi-spec.io", "TrafficTarget"),
         ("networking.istio.io", "DestinationRule"),
+        ("gateway.networking.k8s.io", "BackendTLSPolicy"),
+        ("extensions.istio.io", "WasmPlugin"),
+        ("extensions.istio.io", "TrafficExtension"),
     }
 )
-"""The groups and kinds of the documents that allow more since 0.9, or apply to more callers."""
+"""The groups and kinds of the documents that allow more since 0.9, or apply to other calls."""
 _SELECTORS = (("spec", "selector", "matchLabels"), ("spec", "workloadSelector", "labels"))
 
 

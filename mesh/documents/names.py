@@ -185,6 +185,10 @@ class Names:
         """Return whether a Kubernetes Service declares that a port does not speak HTTP."""
         return False
 
+    def undeclared_ports(self, namespace: str) -> Sequence[tuple[str, str, int]]:
+        """Return the namespaces, names and ports of Services that name no protocol, in a namespace or all of them."""
+        return ()
+
     def istio_gateway(self, namespace: str, name: str) -> str:
         """Return the name of an Istio Gateway's entry if Kubernetes' controller runs it; else ""."""
         return ""

@@ -44,6 +44,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "default_port_aliases": list[str],
     "services": list[tuple[str, str]],
     "is_opaque": bool,
+    "undeclared_ports": list[tuple[str, str, int]],
     "served_ports": list[tuple[str, Port]],
     "waypoint_users": list[str],
     "replaces": bool,
@@ -163,6 +164,9 @@ class _QueriedNames(Names):
 
     def services(self, namespace: str) -> Sequence[tuple[str, str]]:
         return list(self._query("services", namespace) or ())
+
+    def undeclared_ports(self, namespace: str) -> Sequence[tuple[str, str, int]]:
+        return self._query("undeclared_ports", namespace) or ()
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))

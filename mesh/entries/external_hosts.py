@@ -13,6 +13,8 @@ NONE, STATIC, DNS, DNS_ROUND_ROBIN = RESOLUTIONS = "none", "static", "dns", "dns
 MAX_PORTS = 100
 TLS_STRENGTHS = {"none": 0, "insecure": 1, "simple": 2, "mesh": 2}
 """The modes of `ExternalTLS`, by how well they protect a call."""
+DEPENDENTS, ALL_NAMESPACES = "dependents", "all"
+"""The values of `ExternalTLS.lent_to`."""
 _LABEL = "[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 _MAX_PATH_BYTES = 107
@@ -39,7 +41,9 @@ def find_tls(external: ExternalHost, port: ExternalPort, subset: str = "") -> Ex
     """Return the most specific setting for the calls to a port and a subset; of equal ones, the last."""
     settings = {(item.subset, item.port): item for item in external.tls or ()}
     keys = ((name, number) for name in (subset, "") for number in (port.number, 0))
-    return next((settings[key] for key in keys if key in settings), ExternalTLS("mesh" if port.accounts else "none"))
+    return next(
+        (settings[key] for key in keys if key in settings), ExternalTLS(mode="mesh" if port.accounts else "none")
+    )
 
 
 def lend_tls(external: ExternalHost, port: ExternalPort) -> ExternalTLS | None:
@@ -48,10 +52,10 @@ def lend_tls(external: ExternalHost, port: ExternalPort) -> ExternalTLS | None:
     The owner does not choose the server name: at an address that many sites share, it would choose the receiver.
     """
     setting = find_tls(external, port)
-    if port.protocol == TLS or setting.mode == "none" or setting not in (external.tls or ()):
+    if port.protocol == TLS or setting.mode == "none" or not setting.lent_to:
         return None
     names = setting.subject_alt_names or port.subject_alt_names or ([setting.sni] if setting.sni else None)
-    return ExternalTLS(setting.mode, subject_alt_names=names)
+    return ExternalTLS(lent_to=setting.lent_to, mode=setting.mode, subject_alt_names=names, spares_services=True)
 
 
 def parse_network(text: str) -> Network | None:
@@ -89,6 +93,8 @@ def check_external_host(external: ExternalHost, context: str) -> None:
             raise RpcError(f"{context}.TLS[{position}].SNI must be a host name in lower case")
         if tls.mode not in ("simple", "mesh", "insecure", "none"):
             raise RpcError(f"{context}.TLS[{position}].Mode must be one of simple, mesh, insecure, none")
+        if tls.lent_to not in ("", DEPENDENTS, ALL_NAMESPACES):
+            raise RpcError(f"{context}.TLS[{position}].LentTo must be {DEPENDENTS} or {ALL_NAMESPACES}")
         if tls.mode == "simple" and external.host.startswith("*") and not (tls.sni or tls.subject_alt_names):
             raise RpcError(f"{context}.TLS[{position}] needs SNI or SubjectAltNames, as the host is a wildcard")
 

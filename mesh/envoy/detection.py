@@ -1,10 +1,16 @@
-"""The internal listeners that recognize HTTP, and the way there; see `mesh.snapshot.pod.detection`."""
+"""The internal listeners that recognize HTTP, and the way there.
+
+`mesh.snapshot.pod.detection` composes those for the calls to a Pod, and `mesh.snapshot.egress.detection` those for its
+calls to hosts outside the mesh.
+"""
 
 from typing import Any
 
 from envoy.extensions.filters.common.set_filter_state.v3 import value_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.listener.http_inspector.v3 import http_inspector_pb2
+from envoy.extensions.filters.listener.original_dst.v3 import original_dst_pb2
+from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2
 from envoy.extensions.filters.network.set_filter_state.v3 import set_filter_state_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 from envoy.extensions.http.header_formatters.preserve_case.v3 import preserve_case_pb2
@@ -14,11 +20,15 @@ from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 
 from mesh.envoy.extensions.filters import change_http_managers
 from mesh.envoy.messages import Message, duration, encode_field, named_config, pack
+from mesh.snapshot.parts import Listener
 
 TIMEOUT = 0.1
 """Seconds after which a silent caller's connection is TCP. A server that speaks first is delayed by that much."""
 CALLER = "lictor.caller"
 """The filter state with the URIs in the caller's certificate."""
+DESTINATION_FILTER = "lictor.destination"
+_DESTINATION = "envoy.filters.listener.original_dst.local_ip"
+"""The filter state in which Envoy expects the address that the caller of an internal listener has dialed."""
 _MAX_EARLY_BYTES = 16_384
 _CASE = named_config("preserve_case", preserve_case_pb2.PreserveCaseFormatterConfig(forward_reason_phrase=True))
 _HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
@@ -34,16 +44,25 @@ UNCHANGED_HTTP = pack(
 """The options of the cluster behind an internal listener."""
 
 
-def make_internal(listener: Message) -> None:
-    """Make a listener take the connections of the cluster with its name, and look at their first bytes."""
+def make_internal(message: Message, listener: Listener) -> None:
+    """Make a listener take the connections of the cluster with its name, and look at their first bytes.
+
+    An outbound one waits for them without a time limit, as a late request must not leave without its TLS.
+    """
     for field in ("address", "socket_options", "listener_filters"):
-        listener.ClearField(field)
-    listener.internal_listener.SetInParent()
-    inspector = named_config("envoy.filters.listener.http_inspector", http_inspector_pb2.HttpInspector())
-    listener.listener_filters.add(**inspector)
-    listener.listener_filters_timeout.CopyFrom(duration(TIMEOUT))
-    listener.continue_on_listener_filters_timeout = True
-    change_http_managers(listener, _leave_unchanged)
+        message.ClearField(field)
+    message.internal_listener.SetInParent()
+    filters = {}
+    if listener.direction == "outbound":
+        filters["original_dst"] = original_dst_pb2.OriginalDst()
+    if any(chain.plain_only for chain in listener.chains):
+        filters["tls_inspector"] = tls_inspector_pb2.TlsInspector()
+    filters["http_inspector"] = http_inspector_pb2.HttpInspector()
+    for name, config in filters.items():
+        message.listener_filters.add(**named_config(f"envoy.filters.listener.{name}", config))
+    message.listener_filters_timeout.CopyFrom(duration(0 if listener.direction == "outbound" else TIMEOUT))
+    message.continue_on_listener_filters_timeout = True
+    change_http_managers(message, _leave_unchanged)
 
 
 def _leave_unchanged(manager: Message) -> None:
@@ -61,7 +80,7 @@ def _leave_unchanged(manager: Message) -> None:
 
 
 def lead_to_listener(cluster: Message) -> None:
-    """Make a cluster lead to the internal listener with its name, and pass on the `CALLER`."""
+    """Make a cluster lead to the internal listener with its name, and pass on the filter state."""
     cluster.load_assignment.cluster_name = cluster.name
     address = {"envoy_internal_address": {"server_listener_name": cluster.name}}
     cluster.load_assignment.endpoints.add().lb_endpoints.add(endpoint={"address": address})
@@ -79,6 +98,13 @@ def caller_filter() -> dict[str, Any]:
     )
     on_downstream_tls_handshake = encode_field(2, value.SerializeToString())
     return named_config(CALLER, set_filter_state_pb2.Config.FromString(on_downstream_tls_handshake))
+
+
+def destination_filter() -> dict[str, Any]:
+    """Return the network filter that tells an internal listener which address the caller has dialed."""
+    text = {"text_format_source": {"inline_string": "%DOWNSTREAM_LOCAL_ADDRESS%"}}
+    value = value_pb2.FilterStateValue(object_key=_DESTINATION, format_string=text, shared_with_upstream="ONCE")
+    return named_config(DESTINATION_FILTER, set_filter_state_pb2.Config(on_new_connection=[value]))
 
 
 def await_handshake(proxy: Message) -> None:

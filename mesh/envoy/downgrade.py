@@ -231,6 +231,13 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
         _Change((1, 40), "counting recognized requests", _find_caller_filters, _remove_caller_filters),
         _Change(
             (1, 28),
+            "calling a port at which another namespace asks for TLS",
+            lambda chain: any(item.name == detection.DESTINATION_FILTER for item in chain.filters),
+            _clear("filters"),
+            is_equivalent=False,
+        ),
+        _Change(
+            (1, 28),
             "calling a Pod's own address",
             lambda chain: any(item.name == pod_addresses.FILTER for item in chain.filters),
             _clear("filters"),

@@ -81,7 +81,7 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
     if naming.is_detection(listener.name):
-        detection.make_internal(message)
+        detection.make_internal(message, listener)
     elif _may_wait_for_silent_callers(listener):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
@@ -190,7 +190,9 @@ def _network_filters(chain: FilterChain, telemetry: Telemetry) -> Iterable[dict[
     if proxy.by_server_name:
         yield named_config("envoy.filters.network.sni_cluster", sni_cluster_pb2.SniCluster())
     message = _tcp_proxy(proxy, chain.stat_prefix, telemetry)
-    if chain.tls is not None and naming.is_detection(message.cluster):
+    if naming.is_outbound_detection(message.cluster):
+        yield detection.destination_filter()
+    elif chain.tls is not None and naming.is_detection(message.cluster):
         yield detection.caller_filter()
         detection.await_handshake(message)
     yield named_config("envoy.filters.network.tcp_proxy", message)

@@ -38,7 +38,7 @@ _NOT_CONNECTED = ("UF", "UH", "URX", "UO", "NR", "NC")
 
 def add_counting(message: Message, listener: Listener, kind: str) -> bool:
     """Count the calls of a listener of a proxy of this kind; returns whether it has any that are counted."""
-    if not listener.direction or naming.is_exposed_routes(listener.name):
+    if not listener.direction or naming.is_exposed_routes(listener.name) or naming.is_outbound_detection(listener.name):
         return False
 
     def add_logs(chain: Message, proxy: Message) -> None:

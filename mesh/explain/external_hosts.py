@@ -6,11 +6,12 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries.external_hosts import NONE, covers, lend_tls
+from mesh.entries.external_hosts import ALL_NAMESPACES, NONE, covers, lend_tls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.naming import split_label
 from mesh.policies.selection import select, workload_of
+from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.calls.callers import home_of
 from mesh.snapshot.egress.hosts import Hosts, index_hosts, is_binding
 from mesh.snapshot.egress.scope import EgressFilter, effective_egress
@@ -51,9 +52,9 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
         if scope.visible_ports(external) and is_binding(external, is_home):
             return service
     if scope.passes_through or any(scope.visible_ports(item) for _, item in covering):
-        encrypted = {port.number for _, item in covering for port in scope.visible_ports(item) if lend_tls(item, port)}
+        encrypted = {number for _, item in covering for number in _list_lent_ports(item, scope, proxy)}
         text = f"Calls of {call.source} to {name} go to the address that it dials; no route or rule applies to them"
-        if encrypted and not scope.passes_through:
+        if encrypted:
             text += f", except that those to port {', '.join(map(str, sorted(encrypted)))} get TLS"
         findings.hidden("host-unseen", text, ADDRESS=name)
     elif covering:
@@ -62,6 +63,15 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
     else:
         findings.fault("host-unknown", f"{call.source} may call only known destinations, and {name} is not defined")
     return None
+
+
+def _list_lent_ports(external: ExternalHost, scope: EgressFilter, proxy: NodeService) -> Iterator[int]:
+    """Yield the ports at which a proxy calls another namespace's host with that namespace's TLS."""
+    for port in scope.visible_ports(external):
+        if (tls := lend_tls(external, port)) is None:
+            continue
+        if not scope.passes_through or (tls.lent_to == ALL_NAMESPACES and has_pod_address(proxy)):
+            yield port.number
 
 
 def check_external_target(service: ServiceRef, cluster: Cluster, findings: Findings) -> bool:

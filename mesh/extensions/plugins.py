@@ -17,6 +17,8 @@ MODULE_PROBLEM = "a plugin's module"
 SKIPPED, MAY_REFUSE, REFUSES_ALL = "a plugin is skipped", "a plugin may refuse calls", "a plugin refuses all calls"
 REFUSES = {direction: f"a plugin refuses {direction} calls" for direction in DIRECTIONS}
 """These begin the problem of a proxy whose plugin does not run, by what that means for calls."""
+ALL_PORTS = "*"
+"""In `Plugin.service_ports`, all ports of the service."""
 _URL = re.compile(r"file:///[!-~]+|https?://(?:[A-Za-z0-9_.-]{1,253}|\[[0-9a-fA-F:]+\])(?::[0-9]{1,5})?(?:/[!-~]*)?")
 
 
@@ -32,6 +34,9 @@ class Plugin(Arguments, frozen=True):
 
     Of one phase, plugins of a higher `priority` come first. `local_ports` is set by lictor: the service's own ports by
     the names of their clusters and route tables. For an image, `sha256` is its digest.
+
+    With `service_ports`, it leaves out the calls to the other services of a Pod. Of the calls to its own service it
+    sees those to the ports with these names, where "" is the default one, and those to the ports that `match` lists.
     """
 
     configuration: str = ""
@@ -47,6 +52,7 @@ class Plugin(Arguments, frozen=True):
     protocol: str = "http"
     pull_policy: str = ""
     root_id: str = ""
+    service_ports: list[str] | None = None
     sha256: Annotated[str, Name("SHA256")] = ""
     url: str = ""
 
@@ -64,6 +70,14 @@ class Plugin(Arguments, frozen=True):
     def reads_inbound_requests(self) -> bool:
         """Whether it is for HTTP, and for some calls to its service."""
         return self.protocol == "http" and (not self.match or any(item.listener != "outbound" for item in self.match))
+
+    @property
+    def inbound_ports(self) -> list[int] | None:
+        """The ports at which `match` lets it see the calls to its service; None for all."""
+        inbound = [item for item in self.match or [PluginMatch()] if item.listener != "outbound"]
+        if not all(item.ports for item in inbound):
+            return None
+        return [number for item in inbound for number in item.ports or ()]
 
     @property
     def guards_requests(self) -> bool:
@@ -104,7 +118,13 @@ class Plugin(Arguments, frozen=True):
 
     def without_code(self) -> "Plugin":
         """Return the plugin for proxies that cannot run it."""
-        return Plugin(match=self.match, on_failure=self.on_failure, phase=self.phase, protocol=self.protocol)
+        return Plugin(
+            match=self.match,
+            on_failure=self.on_failure,
+            phase=self.phase,
+            protocol=self.protocol,
+            service_ports=self.service_ports,
+        )
 
     def problems(self) -> list[str]:
         choices = [

@@ -16,7 +16,7 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lua, Patch, PatchedService, PropertyOverride, Wasm
 from mesh.extensions.own import Jwt, PlainCallers
-from mesh.extensions.plugins import Plugin
+from mesh.extensions.plugins import ALL_PORTS, Plugin
 from mesh.extensions.rules import (
     CALL_EXTENSIONS,
     COMBINED,
@@ -38,6 +38,7 @@ from mesh.snapshot.calls.requests import require_calls
 from mesh.snapshot.dependencies import Defaults, Endpoints, Entry, GatewayServices
 from mesh.snapshot.draft import Draft, destination_of
 from mesh.snapshot.parts import Cluster, Extension, HttpProxy, TcpProxy
+from mesh.snapshot.plugin_ports import limit_to_services
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.unapplied_extensions import is_required, list_used_extensions
 from model.feature_gates import NARROW_EXTENSIONS
@@ -237,6 +238,12 @@ def _add_extension(
     if isinstance(decoded, PropertyOverride):
         patches = [_with_targets(main, patch) for patch in _select_patches(draft, decoded)]
         settings = replace(decoded, patches=patches).to_arguments()
+    if isinstance(decoded, Plugin) and decoded.service_ports is not None:
+        owners = _list_owners(main, extension) or [draft]
+        has_all_ports = ALL_PORTS in decoded.service_ports and decoded.inbound_ports is None
+        if not has_all_ports or len(owners) <= len(main.further):  # Otherwise it is for the whole Pod.
+            decoded = limit_to_services(decoded, owners)
+            settings = decoded.to_arguments()
     if isinstance(decoded, Plugin) and any(item.ports for item in decoded.match or ()):
         settings["LocalPorts"] = _local_ports(draft)
     if extension.name in (TRACING, TELEMETRY):
@@ -249,6 +256,12 @@ def _add_extension(
     draft.extensions.append(
         Extension(extension.name, arguments, extension.required, extension.envoy_version, label, cluster, context)
     )
+
+
+def _list_owners(main: Draft, extension: EnvoyExtension) -> list[Draft]:
+    """Return the services of a Pod that have an extension."""
+    drafts = main, *main.further
+    return [draft for draft in drafts if any(extension == used for used, _ in list_used_extensions(draft))]
 
 
 def _name_in_traces(draft: Draft, extension: EnvoyExtension) -> str:

@@ -8,7 +8,7 @@ from mesh.extensions.own import Tracing
 from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import PLUGIN, TRACING
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.parts import HttpProxy, TcpProxy
+from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.unapplied_extensions import is_unserved, list_used_extensions
 from model.go.weak_decode import decode_ignoring_unknown
 from model.kinds import CONNECT_PROXY
@@ -24,11 +24,7 @@ def report_idle_extensions(draft: Draft) -> None:
     service = draft.service.proxy.destination_service_name
     listeners = (item for item in draft.listeners if not naming.is_exposed_routes(item.name))
     inbound = [chain.proxy for item in listeners if item.direction == "inbound" for chain in item.chains]
-    shares = (share for proxy in inbound if isinstance(proxy, TcpProxy) for share in proxy.clusters)
-    if any(naming.is_detection(share.cluster) for share in shares):
-        for subject in _list_request_readers(draft, (PLUGIN,)):
-            draft.add_problem(f"{subject} misses the requests to {service} that are not recognized: declare its ports")
-    elif not any(isinstance(proxy, HttpProxy) for proxy in inbound):
+    if not any(isinstance(proxy, HttpProxy) for proxy in inbound):
         for subject in _list_request_readers(draft, (PLUGIN,)) if inbound and not _is_closed(draft) else ():
             draft.add_problem(f'{subject} sees no request to {service}, so all calls pass it: set the protocol "http"')
         for subject in _list_request_readers(draft, (TRACING,)) if not draft.settings.protocol else ():

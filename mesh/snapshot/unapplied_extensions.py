@@ -10,6 +10,7 @@ from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import KINDS, decode_arguments, may_refuse_calls, version_matches
 from mesh.snapshot.dependencies import EnabledFeatures, Entry
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.plugin_ports import limit_to_services
 from mesh.snapshot.request_ports import has_port_for_requests
 from model.feature_gates import STRICT_EXTENSIONS
 from model.go.weak_decode import WeakError
@@ -32,7 +33,7 @@ def check_extensions_at(draft: Draft, port: int, protocol: str) -> bool:
     """Report the extensions that cannot decide about the calls to a port; returns whether calls may pass."""
     may_pass, service = True, draft.service.proxy.destination_service_name
     for extension, arguments in list_used_extensions(draft):
-        if isinstance(arguments, Plugin) and not arguments.matches("inbound", port):
+        if isinstance(arguments, Plugin) and not limit_to_services(arguments, [draft]).matches("inbound", port):
             continue
         obstacle = _find_obstacle(draft, arguments, protocol)
         if isinstance(arguments, Plugin) and is_unserved(draft, extension, arguments):
@@ -81,8 +82,20 @@ def is_unserved(draft: Draft, extension: EnvoyExtension, plugin: Plugin) -> bool
 
     The plugins of a whole mesh or namespace, or of some labels, leave out the services without HTTP, as in Istio.
     """
-    if not plugin.guards_requests or has_port_for_requests(draft):
-        return False
+    return plugin.guards_requests and not has_port_for_requests(draft) and is_own_extension(draft, extension)
+
+
+def list_guards(draft: Draft, port: int) -> Iterator[EnvoyExtension]:
+    """Yield the plugins of a service that no request to a port of its program may get past."""
+    for extension, plugin in list_used_extensions(draft):
+        if not isinstance(plugin, Plugin) or not plugin.guards_requests:
+            continue
+        if limit_to_services(plugin, [draft]).matches("inbound", port):
+            yield extension
+
+
+def is_own_extension(draft: Draft, extension: EnvoyExtension) -> bool:
+    """Return whether an extension was written for the very service, and not for many."""
     if any(policy.selector.services and extension in (policy.envoy_extensions or ()) for policy in draft.policies):
         return True
     own = list(draft.service.proxy.envoy_extensions or ())

@@ -428,11 +428,18 @@ class ExternalPort(Wire, frozen=True):
 
 
 class ExternalTLS(Wire, frozen=True):
-    """TLS from a proxy to an external host, or to one port or subset: `mode` is simple, insecure, mesh or none."""
+    """TLS from a proxy to an external host, or to one port or subset: `mode` is simple, insecure, mesh or none.
 
+    `lent_to` says which other namespaces than the host's owner use it, to the address that they have dialed:
+    `dependents` are those that could not call the host without its definition, `all` adds the Pods of all others.
+    With `spares_services`, calls to the addresses of Kubernetes' Services pass without it, even at the host's ports.
+    """
+
+    lent_to: Annotated[str, OMIT, WIRE_OMIT] = ""
     mode: str = ""
     port: Annotated[int, OMIT] = 0
     sni: Annotated[str, Name("SNI"), OMIT] = ""
+    spares_services: Annotated[bool, OMIT, WIRE_OMIT] = False
     subject_alt_names: Annotated[list[str] | None, OMIT] = None
     subset: Annotated[str, OMIT] = ""
 

@@ -9,11 +9,9 @@ from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
-from mesh.entries.external_hosts import TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
+from mesh.entries.external_hosts import ALL_NAMESPACES, DEPENDENTS, TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
 from model.structs.config_entries import ExternalHost, ExternalTLS
 
-PLAIN_ELSEWHERE = "in plain text, unless they have REGISTRY_ONLY"
-"""A part of the remark about TLS that is only for the namespace of a ServiceEntry."""
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
@@ -131,10 +129,25 @@ def _close(document: Document, refusal: DocumentRefused) -> ExternalTLS:
 
 def _add(document: Document, draft: Draft, service: str, *settings: ExternalTLS) -> None:
     external = draft.external.by_service[service]
+    settings = tuple(_set_callers(document, external, setting) for setting in settings)
     external = msgspec.structs.replace(external, tls=[*(external.tls or ()), *settings])
     draft.add_external_host(document, service, external)
     if settings[0].mode != "none" and not external.all_namespaces:
         _note_other_namespaces(document, external, settings)
+
+
+def _set_callers(document: Document, external: ExternalHost, setting: ExternalTLS) -> ExternalTLS:
+    """Return a setting with the calls that it is for. A rule that an earlier release has stored keeps its calls.
+
+    A namespace's TLS can make another's calls fail. So it reaches all namespaces only where lictor has taken the place
+    of Istio, in which that is the rule.
+    """
+    if document.is_earlier or setting.mode == "none" or not document.names.in_kubernetes:
+        return setting
+    setting = msgspec.structs.replace(setting, spares_services=True)
+    if external.all_namespaces or all(port.export_to == [external.owner] for port in external.ports or ()):
+        return setting
+    return msgspec.structs.replace(setting, lent_to=ALL_NAMESPACES if document.names.replaces("istio") else DEPENDENTS)
 
 
 def _note_other_namespaces(document: Document, external: ExternalHost, settings: Sequence[ExternalTLS]) -> None:
@@ -143,17 +156,23 @@ def _note_other_namespaces(document: Document, external: ExternalHost, settings:
     if source not in ("", owner) and not document.names.is_root(source) and not is_root(document):
         document.note("", f"opens TLS to the dialed address and port of {host}, as its ServiceEntry is in {source}")
     numbers = {setting.port for setting in settings}
-    plain = [
+    exported = [
         str(port.number)
         for port in external.ports or ()
         if port.export_to != [owner] and numbers & {0, port.number} and port.protocol != TLS
     ]
-    if plain:
-        calls = f"the calls to port {', '.join(plain)} of {host} from other namespaces than {owner}"
+    if not exported or settings[0].lent_to == ALL_NAMESPACES:
+        return
+    effect = (
+        f"leaves the calls to port {', '.join(exported)} of {host} from other namespaces than {owner} in plain text"
+    )
+    if document.is_earlier:
+        document.note("", f"{effect} until you change the document or create it again")
+    else:
         advice = (
             f"move it and its ServiceEntry to {ISTIO_ROOT}, or set exportTo ['.'] if no other namespace calls the host"
         )
-        document.note("", f"leaves {calls} {PLAIN_ELSEWHERE}: {advice}")
+        document.note("", f"{effect}, unless they have REGISTRY_ONLY: {advice}")
 
 
 def inherit_tls(draft: Draft) -> None:
@@ -177,6 +196,9 @@ def inherit_tls(draft: Draft) -> None:
             external = msgspec.structs.replace(external, tls=settings)
         else:
             external = _borrow_tls(external, original)
+            if any(setting.subject_alt_names == _CLOSED.subject_alt_names for setting in external.tls or ()):
+                reason = f"{original.owner} asks for TLS to {external.host} that has no counterpart, so the calls fail"
+                document.note("", f"{reason}: write a ServiceEntry for the host in {external.owner}", DENIES_MORE)
         if external.tls:
             draft.names = document.names
             with reporting_refusal():
@@ -193,5 +215,5 @@ def _borrow_tls(external: ExternalHost, original: ExternalHost) -> ExternalHost:
             ports.append(port)
         else:
             ports.append(msgspec.structs.replace(port, target_port=offered[port.number].target_port))
-            settings.append(msgspec.structs.replace(setting, port=port.number))
+            settings.append(msgspec.structs.replace(setting, port=port.number, lent_to=""))
     return msgspec.structs.replace(external, ports=ports, tls=settings)

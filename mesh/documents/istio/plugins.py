@@ -1,18 +1,22 @@
 """Translates Istio's WasmPlugin and TrafficExtension into the extension lictor/plugin."""
 
+import contextlib
 import json
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
 
+from mesh.chains import L7_PROTOCOLS
 from mesh.documents.document import DENIES_MORE, Document, Fields
 from mesh.documents.draft import Draft, emit_policies
 from mesh.documents.istio.extensions import read_choice, read_mode
 from mesh.documents.istio.policy_scope import TargetSelector, parse_selector, resolve_selector
-from mesh.documents.names import ISTIO_ROOT
-from mesh.documents.policies.scope import ResolvedPolicies
+from mesh.documents.names import ISTIO_ROOT, Port, Unresolved
+from mesh.documents.policies.port_protocols import require_at_undeclared
+from mesh.documents.policies.scope import PolicyTargets, ResolvedPolicies
 from mesh.documents.stages import Fallback, Stages
-from mesh.extensions.plugins import Plugin, PluginMatch, checksum_problem, url_problem
+from mesh.extensions.plugins import ALL_PORTS, Plugin, PluginMatch, checksum_problem, url_problem
 from mesh.extensions.rules import PLUGIN
 from mesh.intentions import WILDCARD
 from mesh.proxy_code import mark_entry
@@ -21,6 +25,9 @@ from model.structs.catalog import EnvoyExtension
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 GROUP = "extensions.istio.io"
+MAY_MISS_REQUESTS = "may miss the requests to"
+"""The beginning of the remark about ports without a declared protocol."""
+_MAX_NAMED_PORTS = 5
 _PHASES = {"UNSPECIFIED_PHASE": "", "UNSPECIFIED": "", "AUTHN": "authn", "AUTHZ": "authz", "STATS": "stats"}
 _STRATEGIES = {"FAIL_CLOSE": "close", "FAIL_OPEN": "open", "FAIL_RELOAD": "reload"}
 _PULL_POLICIES = {"UNSPECIFIED_POLICY": "", "IfNotPresent": "if-not-present", "Always": "always"}
@@ -32,6 +39,23 @@ class _Parsed(NamedTuple):
 
     selector: TargetSelector
     plugin: Plugin = Plugin()
+
+
+class _ServicePort(NamedTuple):
+    """A port of a Kubernetes Service, and its service and port in the mesh."""
+
+    namespace: str
+    name: str
+    number: int
+    service: str
+    port: Port
+
+
+class _Resolved(NamedTuple):
+    """The policy of a plugin, and the ports that must speak HTTP for it."""
+
+    policies: ResolvedPolicies
+    http_ports: list[_ServicePort]
 
 
 def _parse(document: Document, fallback: Fallback[_Parsed]) -> _Parsed:
@@ -55,12 +79,15 @@ def _parse(document: Document, fallback: Fallback[_Parsed]) -> _Parsed:
     return _Parsed(selector, _read_code(spec, wasm, plugin))
 
 
-def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> ResolvedPolicies:
+def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> _Resolved:
     """The controller writes the policy with its own token, so code is marked unless it is from the mesh's root."""
     scope, plugin = resolve_selector(document, draft, parsed.selector), parsed.plugin
     if parsed.selector.targets and not scope.gateways:  # It is for the calls to a Service, not for those of its Pods.
         match = [PluginMatch("inbound", item.ports) for item in plugin.match or [PluginMatch()]]
         plugin = msgspec.structs.replace(plugin, match=match)
+        if document.names.is_applied() and not document.is_earlier:
+            names = _name_service_ports(document, parsed, scope, plugin.inbound_ports)
+            plugin = msgspec.structs.replace(plugin, service_ports=names)
         for target in parsed.selector.targets if plugin.guards_requests else ():
             if target.kind == "Service" and _has_only_tcp_ports(document, target.name):
                 reason = f"has no port for HTTP, so {target.name} refuses all calls: the plugin would see none"
@@ -69,7 +96,74 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> ResolvedPolic
     policy = WorkloadPolicyConfigEntry(envoy_extensions=[extension])
     if (plugin.url or plugin.lua) and document.names.in_kubernetes and document.reference.namespace != ISTIO_ROOT:
         policy = mark_entry(policy)
-    return ResolvedPolicies([(scope, policy)])
+    return _Resolved(ResolvedPolicies([(scope, policy)]), _choose_http_ports(document, scope, plugin))
+
+
+def _emit(document: Document, draft: Draft, resolved: _Resolved) -> None:
+    emit_policies(document, draft, resolved.policies)
+    for item in resolved.http_ports:
+        protocol = _find_request_protocol(document, item) or "http"
+        require_at_undeclared(document, draft, item.service, item.port, protocol)
+
+
+def _find_request_protocol(document: Document, item: _ServicePort) -> str:
+    """Return the protocol that entries give a port, if it has requests; else ""."""
+    protocol = document.names.protocol(item.service, item.port.name)
+    return protocol if protocol in L7_PROTOCOLS else ""
+
+
+def _select_ports(
+    document: Document, scope: PolicyTargets, ports: Iterable[tuple[str, str, int]]
+) -> Iterator[_ServicePort]:
+    """Yield those of some Services' ports that exist, and that a document applies to."""
+    names, services = document.names, set(scope.services)
+    for namespace, name, number in ports:
+        service = names.service(namespace, name)
+        if service in services or WILDCARD in services:
+            with contextlib.suppress(Unresolved):
+                yield _ServicePort(namespace, name, number, service, names.port(namespace, name, number) or Port())
+
+
+def _name_service_ports(
+    document: Document, parsed: _Parsed, scope: PolicyTargets, numbers: list[int] | None
+) -> list[str]:
+    """Return the `service_ports` of a plugin for Services. As at a waypoint, its `numbers` may be the Services' own."""
+    if numbers is None:
+        return [ALL_PORTS]
+    namespace = document.reference.namespace
+    named = ((namespace, target.name) for target in parsed.selector.targets if target.kind == "Service")
+    services = sorted({*named, *document.names.services(namespace)})
+    ports = ((*service, number) for service in services for number in numbers)
+    return sorted({item.port.name for item in _select_ports(document, scope, ports)})
+
+
+def _choose_http_ports(document: Document, scope: PolicyTargets, plugin: Plugin) -> list[_ServicePort]:
+    """Return the undeclared ports that a plugin makes speak HTTP, or else report them.
+
+    Istio would recognize the requests there. But a plugin for a whole namespace or mesh must not break its databases.
+    """
+    if not plugin.guards_requests:
+        return []
+    namespace = document.reference.namespace
+    undeclared = document.names.undeclared_ports("" if namespace == ISTIO_ROOT else namespace)
+    ports = [item for item in _select_ports(document, scope, undeclared) if _is_matched(document, item, plugin)]
+    if scope.selects and not document.is_earlier:
+        return ports
+    if unread := [item for item in ports if not _find_request_protocol(document, item)]:
+        places = ", ".join(f"{item.namespace}/{item.name}:{item.number}" for item in unread[:_MAX_NAMED_PORTS])
+        if len(unread) > _MAX_NAMED_PORTS:
+            places += f" and {len(unread) - _MAX_NAMED_PORTS} more"
+        document.note("", f"{MAY_MISS_REQUESTS} {places}: give each of these ports the appProtocol http or tcp")
+    return []
+
+
+def _is_matched(document: Document, item: _ServicePort, plugin: Plugin) -> bool:
+    """Return whether a plugin is for a Service's port, by that port's own number or by that of its Pods."""
+    numbers = plugin.inbound_ports
+    if numbers is None or item.port.name in (plugin.service_ports or ()):
+        return True
+    served = (document.names.served_ports(item.namespace, {}, (), str(number)) for number in numbers)
+    return any((item.service, item.port) in ports for ports in served)
 
 
 def _has_only_tcp_ports(document: Document, service: str) -> bool:
@@ -130,4 +224,4 @@ def _read_wasm(wasm: Fields, plugin: Plugin) -> Plugin:
     )
 
 
-KINDS = {(GROUP, kind): Stages(_parse, _resolve, emit_policies) for kind in ("WasmPlugin", "TrafficExtension")}
+KINDS = {(GROUP, kind): Stages(_parse, _resolve, _emit) for kind in ("WasmPlugin", "TrafficExtension")}

@@ -1,6 +1,5 @@
 """Composes the workload policies for Linkerd's Servers, and for the ports that have none."""
 
-import contextlib
 from collections.abc import Iterator, Sequence
 
 from mesh.documents.definitions import Clients, LinkerdServer
@@ -9,6 +8,7 @@ from mesh.documents.draft import Draft
 from mesh.documents.linkerd.clients import ANYONE, DEFAULT_POLICIES, default_clients, has_plain_clients
 from mesh.documents.linkerd.server_routes import describe_requests
 from mesh.documents.policies.callers import extend_rule
+from mesh.documents.policies.port_protocols import require_at_undeclared
 from mesh.documents.policies.scope import PolicyTargets, ResolvedPolicies, select_namespace
 from mesh.documents.stages import report_stricter
 from mesh.policies.selection import PERMISSIVE
@@ -92,19 +92,9 @@ def _require_protocol(draft: Draft, server: LinkerdServer) -> None:
     document, protocol = server.document, server.protocol or ("http" if server.routes else "")
     if protocol in ("", "tcp"):
         return
-    # A conflict about the protocol must not refuse the Server, which would open its port: the copy takes it.
-    copy = Document({}, document.reference, document.position, document.names)
     served = document.names.served_ports(document.reference.namespace, server.labels, server.expressions, server.port)
     for service, port in served:
-        if not (draft.documented_protocol(service) or draft.has_manual_tcp(service)) or port.name:
-            with contextlib.suppress(DocumentRefused):
-                if port.name:
-                    draft.require_protocol(copy, [service], protocol, port.name)
-                else:
-                    draft.require_default_protocol(copy, service, protocol, port.named)
-
-
-# Ports without a Server
+        require_at_undeclared(document, draft, service, port, protocol)
 
 
 def translate_namespace(document: Document, draft: Draft) -> None:

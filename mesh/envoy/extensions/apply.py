@@ -213,7 +213,7 @@ def apply_combined(
 def _reporting_direction(listener: Listener) -> str:
     """Like `_direction`, but a terminating gateway reports as a caller, as the other gateways do."""
     if naming.is_detection(listener.name):
-        return "inbound"
+        return listener.direction
     is_terminating = listener.direction == "inbound" and not naming.is_exposed_routes(listener.name)
     return _direction(listener) or ("outbound" if is_terminating else "")
 

@@ -111,7 +111,7 @@ def label_cluster(message: Message, cluster: Cluster, kubernetes_namespace: str)
         host = naming.kubernetes_host(name, kubernetes_namespace) if kubernetes_namespace else name
         namespace = kubernetes_namespace or spelled(cluster.namespace)
         metadata.update({"service": host, "service_name": name, "service_namespace": namespace})
-    elif cluster.discovery == "original-destination":
+    elif cluster.discovery == "original-destination" or naming.is_outbound_detection(cluster.name):
         metadata.update({"service": "PassthroughCluster", "service_name": "PassthroughCluster"})
 
 

@@ -221,7 +221,7 @@ class _CallsComposer:
         listener = _finish_listener(draft, (*chains, *outside), passthrough)
         first = 1 if contested else 0
         port = self._profile.listener_port
-        return tuple(
+        per_version = tuple(
             replace(
                 listener,
                 name=naming.listener_name(OUTBOUND_LISTENER, host, port),
@@ -232,6 +232,7 @@ class _CallsComposer:
             for version, host in ((4, "127.0.0.1"), (6, "[::1]"))
             if (version == 4 or self._profile.has_ipv6) and (mesh_chains or listener.chains or passthrough is not None)
         )
+        return (*per_version, *draft.listeners[1:])
 
     def _list_name_servers(self, services: Mapping[VirtualService, Instances]) -> tuple[NameServer, ...]:
         """Return DNS servers for the virtual addresses, if the proxies' services may need them."""
@@ -274,9 +275,9 @@ def _finished_chains(draft: Draft, profile: CallerProfile, upstream: Upstream, i
 
 
 def _finish_listener(draft: Draft, chains: Chains, default: FilterChain | None = None) -> Listener:
-    """Finish the calls of a draft that has no listeners yet; returns one without a name and an address."""
+    """Add a first listener, without a name and an address, before any internal ones; finish the calls; return it."""
     finds_pods = has_pod_address(draft.service)
-    draft.listeners = [Listener("", "", 0, "outbound", chains, default, redirected=True, finds_pods=finds_pods)]
+    draft.listeners.insert(0, Listener("", "", 0, "outbound", chains, default, redirected=True, finds_pods=finds_pods))
     finish_calls(draft)
     return draft.listeners[0]
 

@@ -3,7 +3,7 @@
 An address, a name or a whole port belongs to the first that claims it: a `Destination` behind a terminating gateway,
 then the external hosts of the proxy's own namespace, then those for all namespaces. The hosts of other namespaces only
 let connections pass that would be refused, to where the caller has dialed, and with the TLS that their rules ask for.
-Where all connections pass, they have no effect: to find their calls, a proxy would have to read those to all hosts.
+Where all connections pass anyway, only the hosts count whose TLS is lent to all namespaces.
 """
 
 import ipaddress
@@ -14,10 +14,12 @@ import msgspec
 from mesh import naming
 from mesh.chains import L7_PROTOCOLS
 from mesh.entries.external_hosts import (
+    ALL_NAMESPACES,
     TLS,
     TLS_STRENGTHS,
     Network,
     covers,
+    find_tls,
     lend_tls,
     parse_network,
     port_name,
@@ -25,11 +27,13 @@ from mesh.entries.external_hosts import (
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
+from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.dependencies import Defaults, Endpoints
 from mesh.snapshot.draft import Draft, destination_of
+from mesh.snapshot.egress.detection import add_detection
 from mesh.snapshot.egress.gateway_names import choose_server_name
 from mesh.snapshot.egress.hosts import ExternalCall, dialed_cluster, is_binding, require_hosts
-from mesh.snapshot.egress.registry import list_addresses_with_port
+from mesh.snapshot.egress.registry import list_services_with_port
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, RouteTable, TcpProxy
@@ -41,7 +45,7 @@ from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
 _HTTPS_PORT = 443
-_PLAIN = ExternalTLS("none")
+_PLAIN = ExternalTLS(mode="none")
 
 
 def passthrough_chain(draft: Draft) -> FilterChain:
@@ -80,6 +84,12 @@ class _Port:
         self.networks: set[Network] = set()
         self.server_names: set[str] = set()
         self.domains: set[str] = set()
+        self.encrypted: set[str] = set()
+        """The names and addresses of the binding hosts with TLS."""
+        self.may_spare_services = True
+        """False if a host's TLS is also for the addresses of Kubernetes' Services."""
+        self.detects_http = False
+        """Whether connections without HTTP pass, although it has `hosts`."""
 
     def add_networks(self, chain: FilterChain, addresses: Sequence[str]) -> None:
         networks = [item for item in dict.fromkeys(map(parse_network, addresses)) if item and item not in self.networks]
@@ -87,6 +97,17 @@ class _Port:
             self.networks.update(networks)
             blocks = tuple(str(item if item.num_addresses > 1 else item.network_address) for item in networks)
             self.chains.append(msgspec.structs.replace(chain, addresses=blocks, port=self.number))
+
+    def take_addresses(self, chain: FilterChain, addresses: Sequence[str]) -> None:
+        """Add a chain for some single addresses, in place of those that have claimed them."""
+        taken = {str(ipaddress.ip_address(address)) for address in addresses}
+        chains = []
+        for earlier in self.chains:
+            kept = tuple(address for address in earlier.addresses if address not in taken)
+            chains.append(msgspec.structs.replace(earlier, addresses=kept))
+        self.chains = chains
+        self.networks.difference_update(map(parse_network, taken))
+        self.add_networks(chain, addresses)
 
     def add_server_name(self, chain: FilterChain, name: str) -> None:
         if name not in self.server_names:
@@ -99,6 +120,15 @@ class _Port:
             self.domains.update(names)
             domains = tuple(domain for name in names for domain in (name, f"{name}:{self.number}"))
             self.hosts.append(VirtualHost(label, domains, routes))
+
+    def record_tls(self, external: ExternalHost, port: ExternalPort) -> None:
+        """Remember which calls must not be spared, as they would lose the TLS of a binding host."""
+        subsets = {"", *(setting.subset for setting in external.tls or ())}
+        settings = [item for subset in subsets if (item := find_tls(external, port, subset)).mode != "none"]
+        if settings:
+            self.encrypted.update((external.host, *(item.address.removesuffix(".") for item in port.endpoints or ())))
+        if any(not item.spares_services and item in (external.tls or ()) for item in settings):
+            self.may_spare_services = False
 
     def add_connections(self, chain: FilterChain, host: str, port: ExternalPort) -> None:
         """Add a chain for a port without HTTP."""
@@ -138,15 +168,17 @@ class EgressChains:
         for service, external, port in visible:
             if is_binding(external, draft.is_home):
                 self._add_host(service, external, port)
+        foreign = [
+            ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
+            for service, external, port in visible
+            if not is_binding(external, draft.is_home)
+        ]
+        foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
         if self._scope.passes_through:
-            self._spare_services()
+            has_detection = has_pod_address(draft.service)
+            lent = [call for call in foreign if call.tls.lent_to == ALL_NAMESPACES and has_detection]
+            self._add_beside_passthrough(lent, mesh_ports)
         else:
-            foreign = [
-                ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
-                for service, external, port in visible
-                if not is_binding(external, draft.is_home)
-            ]
-            foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
             self._open_hosts(foreign, mesh_ports)
         return [chain for _, port in sorted(self._ports.items()) for chain in self._finish(port)]
 
@@ -212,6 +244,8 @@ class EgressChains:
         is_http = draft.protocol(port.protocol) != "tcp"
         traffic = self._traffic(service, external, port, is_http)
         label = naming.service_label(service.name, service.namespace)
+        if is_http or (port.protocol != TLS and not port.addresses):
+            claims.record_tls(external, port)
         if is_http:
             # Without the entry, the call would have no time limit.
             routes = traffic.dialed.get(port.number, traffic.routes) if traffic is not None else ()
@@ -234,22 +268,32 @@ class EgressChains:
             dependency = msgspec.structs.replace(dependency, port="")
         return chain_traffic(draft, dependency, self._trust_domain, UpstreamOptions(dialed=port.number))
 
-    def _spare_services(self) -> None:
-        """Let the calls to Kubernetes' Services without proxies pass where a host has taken their whole port.
+    def _add_beside_passthrough(self, lent: Sequence[ExternalCall], mesh_ports: Set[int]) -> None:
+        """Add the hosts with lent TLS where all connections pass, and keep those to Kubernetes' Services passing."""
+        own_numbers = {number for number, port in self._ports.items() if port.hosts or port.fallback is not None}
+        lent_numbers = {call.port.number for call in lent} - own_numbers
+        spared = {number: self._list_spared(self._port(number)) for number in own_numbers | lent_numbers}
+        self._open_hosts(lent, mesh_ports)
+        for number, addresses in sorted(spared.items()):
+            claims = self._port(number)
+            claims.detects_http = number in lent_numbers
+            claims.take_addresses(passthrough_chain(self._draft), addresses)
 
-        A table for HTTP passes the requests to other hosts itself, so it needs to spare only ports without HTTP.
+    def _list_spared(self, claims: _Port) -> list[str]:
+        """Return the addresses of the Services without proxies that stay reachable when hosts take a whole port.
+
+        The table of a binding host for HTTP passes the requests to other hosts itself, so it spares only the Services
+        without HTTP.
         """
-        draft = self._draft
-        for claims in self._ports.values():
-            if claims.fallback is None and not claims.hosts:
-                continue
-            addresses = [
-                address
-                for address in list_addresses_with_port(draft, claims.number, only_opaque=claims.fallback is None)
-                if not any(ipaddress.ip_address(address) in network for network in claims.networks)
-            ]
-            if addresses:
-                claims.add_networks(passthrough_chain(draft), addresses)
+        if not claims.may_spare_services:
+            return []
+        only_opaque = bool(claims.hosts) and claims.fallback is None
+        return [
+            item.address
+            for item in list_services_with_port(self._draft, claims.number, only_opaque)
+            if not item.is_among(claims.encrypted)
+            and not any(ipaddress.ip_address(item.address) in network for network in claims.networks)
+        ]
 
     def _add_encrypting_cluster(self, call: ExternalCall) -> str:
         """Add the cluster for a call with TLS, and return its name; "" for a call without."""
@@ -298,4 +342,5 @@ class EgressChains:
             table = naming.destination_routes(port.number)
             self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
             proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])
-            yield FilterChain(proxy, naming.outbound_stats(table), port=port.number)
+            chain = FilterChain(proxy, naming.outbound_stats(table), port=port.number)
+            yield add_detection(self._draft, chain, passthrough_chain(self._draft)) if port.detects_http else chain

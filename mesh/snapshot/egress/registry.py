@@ -23,6 +23,12 @@ class Listed(NamedTuple):
     ports: tuple[str, ...]
     opaque_ports: tuple[str, ...]
 
+    def is_among(self, hosts: Set[str]) -> bool:
+        """Return whether some host names and addresses include one that leads to this address."""
+        qualified = f"{self.name}.{self.namespace}"
+        names = self.name, qualified, f"{qualified}.svc", naming.kubernetes_host(self.name, self.namespace)
+        return self.address in hosts or not hosts.isdisjoint(names)
+
 
 class Registry(Dependency[tuple[Listed, ...]], frozen=True):
     """The addresses of the Services without proxies."""
@@ -50,12 +56,12 @@ class Registry(Dependency[tuple[Listed, ...]], frozen=True):
         return tuple(sorted(listed))
 
 
-def list_addresses_with_port(draft: Draft, port: int, only_opaque: bool) -> list[str]:
-    """Return the addresses that a Pod may call at a port; with `only_opaque`, those that carry no HTTP there."""
+def list_services_with_port(draft: Draft, port: int, only_opaque: bool) -> list[Listed]:
+    """Return the Services that a Pod may call at a port; with `only_opaque`, those that carry no HTTP there."""
     if KUBERNETES_NAMESPACE not in (draft.service.meta or ()):
         return []
     listed = draft.require(Registry(draft.datacenter)) or ()
-    return [item.address for item in listed if str(port) in (item.opaque_ports if only_opaque else item.ports)]
+    return [item for item in listed if str(port) in (item.opaque_ports if only_opaque else item.ports)]
 
 
 def list_open_addresses(draft: Draft, scope: EgressFilter, taken: Set[str]) -> tuple[str, ...]:

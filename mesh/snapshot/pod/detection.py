@@ -2,7 +2,12 @@
 
 Envoy looks at a connection's first bytes only before TLS, so the port's chains lead to an internal listener, which
 chooses between HTTP and TCP. Those chains stay what they were: rules decide about connections, whatever is recognized.
+
+A caller can keep its request from being recognized, for example by sending it late. So where a plugin must see all
+requests, whatever is not recognized is read as HTTP, too.
 """
+
+from collections.abc import Sequence
 
 import msgspec
 
@@ -13,6 +18,7 @@ from mesh.snapshot.draft import Draft
 from mesh.snapshot.inbound import InboundPort, local_endpoint
 from mesh.snapshot.parts import AppProtocol, Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy
 from mesh.snapshot.request_ports import has_explicit_protocol, list_undeclared
+from mesh.snapshot.unapplied_extensions import is_own_extension, list_guards
 
 _VERSIONS: dict[str, AppProtocol] = {"http/1.1": "http", "h2c": "http2"}
 """By the name that Envoy gives them. It takes Redis' `GET key` for HTTP/1.0, so that version stays TCP."""
@@ -49,6 +55,29 @@ def add_container_port(draft: Draft, number: int) -> tuple[WeightedCluster]:
     )
     draft.add_cluster(local)
     return _add_listener(draft, local)
+
+
+def close_ways_around_plugins(main: Draft) -> None:
+    """Let the internal listeners of a Pod pass no connection on unread that a plugin of any of its services guards."""
+    drafts = main, *main.further
+    for draft in drafts:
+        draft.listeners[:] = [_guard_listener(draft, item, drafts) for item in draft.listeners]
+
+
+def _guard_listener(draft: Draft, listener: Listener, services: Sequence[Draft]) -> Listener:
+    """A plugin for many services lets TLS pass, as in Istio: no program takes that for a request."""
+    if not naming.is_detection(listener.name):
+        return listener
+    *recognized, others = listener.chains
+    assert isinstance(others.proxy, TcpProxy)
+    port = draft.clusters[others.proxy.clusters[0].cluster].endpoints[0].port
+    guards = [(service, extension) for service in services for extension in list_guards(service, port)]
+    if not guards:
+        return listener
+    chains = [*recognized, msgspec.structs.replace(recognized[0], protocols=())]
+    if not any(is_own_extension(service, extension) for service, extension in guards):
+        chains = [*(msgspec.structs.replace(chain, plain_only=True) for chain in chains), others]
+    return msgspec.structs.replace(listener, chains=tuple(chains))
 
 
 def _add_listener(draft: Draft, local: Cluster) -> tuple[WeightedCluster]:

@@ -26,9 +26,10 @@ from mesh.snapshot.draft import Draft, PodServices
 from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import InboundPort
 from mesh.snapshot.parts import Cluster, FilterChain, KeyPair, TcpProxy
-from mesh.snapshot.pod.detection import add_container_port, add_detection
+from mesh.snapshot.pod.detection import add_container_port, add_detection, close_ways_around_plugins
 from mesh.snapshot.pod.intentions import inherit, share_port
 from mesh.snapshot.request_ports import list_undeclared
+from mesh.snapshot.unapplied_extensions import list_guards
 from model.budget import charge
 from model.structs.catalog import NodeService
 
@@ -58,6 +59,7 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     default = next((service for service in services if not service.draft.inbound_suffix), services[0])
     secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
     secure += _compose_address_chains(services)
+    close_ways_around_plugins(draft)
     plain = _compose_plain_chains(services)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
     listener = inbound.compose_listener(draft, chains, any(plain.values()))
@@ -187,9 +189,10 @@ def _compose_plain_chains(services: Sequence[_Service]) -> dict[int, FilterChain
                 handler = inbound.compose_plain_proxy(service.draft, port)
                 chains[port.number] = FilterChain(handler, PERMISSIVE_LISTENER, port=port.number)
     chains.pop(0, None)  # A Pod without a Service may have no port.
-    for number in sorted({0, *_policy_ports(main)} - chains.keys()):
+    guarded = {number for number in list_undeclared(main.draft) if any(list_guards(main.draft, number))}
+    for number in sorted({0, *_policy_ports(main), *guarded} - chains.keys()):
         is_permissive = inbound.tls_mode(main.draft, number) == PERMISSIVE
-        chains[number] = _compose_passthrough(main, number) if is_permissive else None
+        chains[number] = _compose_passthrough(main, number, number in guarded) if is_permissive else None
     chains.pop(inbound.listener_port(main.draft), None)
     return chains
 
@@ -207,12 +210,16 @@ def _policy_ports(service: _Service) -> Iterator[int]:
             yield from map(int, (*condition.values, *condition.not_values))
 
 
-def _compose_passthrough(main: _Service, number: int) -> FilterChain | None:
-    """Return the chain for plain calls to a port of no service; 0 stands for all that have no chain."""
+def _compose_passthrough(main: _Service, number: int, is_guarded: bool) -> FilterChain | None:
+    """Return the chain for plain calls to a port of no service; 0 stands for all that have no chain.
+
+    `is_guarded`: whether a plugin must see the requests, for which the port has an internal listener.
+    """
     draft = main.draft
     if not is_ip_address(draft.service.address):
         return None
-    chain = FilterChain(TcpProxy(_add_other_ports_cluster(draft)), PERMISSIVE_LISTENER)
+    to_listener = (WeightedCluster(naming.detection(naming.container_port_cluster(number))),)
+    chain = FilterChain(TcpProxy(to_listener if is_guarded else _add_other_ports_cluster(draft)), PERMISSIVE_LISTENER)
     handler = inbound.compose_plain_proxy(draft, InboundPort("", number, main.authorization, chain))
     # Only to the Pod itself: it must not relay what others route through it.
     return msgspec.structs.replace(chain, proxy=handler, port=number, addresses=(draft.service.address,))

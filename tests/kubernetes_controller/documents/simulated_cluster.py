@@ -173,6 +173,13 @@ class SimulatedCluster:
 
     # The API server
 
+    async def return_to_earlier_release(self) -> None:
+        """Make the stored documents those that a release before 0.9 has written, and translate them again."""
+        servers = self.servers
+        servers.documents = {key: item._replace(is_corrected=False) for key, item in servers.documents.items()}
+        servers.entries, servers.records, servers.is_complete = {}, {}, False
+        await self.sync()
+
     async def merge(self, target: str, body: dict[str, Any]) -> None:
         base, _, rest = target.partition("/namespaces/")
         namespace, kind, name, *_ = rest.split("/")

@@ -27,13 +27,6 @@ def count_policies(cluster, labels):
     return len(select(policies, Workload("web", "shop", meta)))
 
 
-async def return_to_earlier_release(cluster):
-    servers = cluster.servers
-    servers.documents = {key: item._replace(is_corrected=False) for key, item in servers.documents.items()}
-    servers.entries, servers.records, servers.is_complete = {}, {}, False
-    await cluster.sync()
-
-
 # The order of the labels is that of Istio's reference, "Istio Standard Metrics" and "Resource Labels".
 @pytest.mark.parametrize(
     ("selector", "labels", "is_selected"),
@@ -70,7 +63,7 @@ async def test_a_stored_policy_that_denies_applies_at_once(cluster):
         f"{{{WEB}, action: DENY, rules: [{{to: [{{operation: {{methods: [POST]}}}}]}}]}}",
     )
     await cluster.sync()
-    await return_to_earlier_release(cluster)
+    await cluster.return_to_earlier_release()
     assert [cluster.may("shop/cart", "shop/web", request) for request in ("GET /", "POST /")] == [True, False]
     assert cluster.may("shop/web", "shop/cart", "POST /")
 
@@ -80,7 +73,7 @@ async def test_a_stored_policy_that_allows_waits_until_it_is_changed(cluster):
     cluster.apply("AuthorizationPolicy", "shop/nothing", "{}")
     cluster.apply("AuthorizationPolicy", "shop/a", f"{{{WEB}, rules: [{{}}]}}")
     await cluster.sync()
-    await return_to_earlier_release(cluster)
+    await cluster.return_to_earlier_release()
     assert not cluster.may("shop/cart", "shop/web") and cluster.may("shop/cart", "shop/web/web")
     assert "as before lictor 0.9" in cluster.events["shop/a"]
     cluster.apply("AuthorizationPolicy", "shop/a", f"{{{WEB}, action: ALLOW, rules: [{{}}]}}")

@@ -14,6 +14,7 @@ from tests.kubernetes_controller.documents.simulated_cluster import SimulatedClu
 _GROUPS = {
     "ServiceProfile": "linkerd.io",
     "HTTPRoute": "policy.linkerd.io",
+    "WasmPlugin": "extensions.istio.io",
     "TrafficSplit": "split.smi-spec.io",
     **dict.fromkeys(("TCPRoute", "TLSRoute", "BackendTLSPolicy"), "gateway.networking.k8s.io"),
 }
@@ -221,7 +222,7 @@ def tls_policy(authorities: str, section: str = "web") -> dict[str, Any]:
 
 def test_a_backend_policy_encrypts_the_calls_to_a_port_of_a_service_entry() -> None:
     expected = {"Mode": "simple", "Port": 80, "SNI": "api.example.com", "SubjectAltNames": ["api.example.com"]}
-    assert originated(tls_policy("wellKnownCACertificates: System")) == [expected]
+    assert originated(tls_policy("wellKnownCACertificates: System")) == [expected | {"SparesServices": True}]
     assert originated(tls_policy("wellKnownCACertificates: System", "none"), "spec.targetRefs[0].sectionName") is None
 
 
@@ -272,7 +273,9 @@ def test_tls_for_some_callers_applies_wherever_all_have_weaker(common, modes) ->
     assert [problem.field for problem in found.problems] == ["spec.trafficPolicy.tls"]
 
 
-@pytest.mark.parametrize(("has_own_rule", "expected"), [(False, [{"Mode": "simple"}]), (True, None)])
+@pytest.mark.parametrize(
+    ("has_own_rule", "expected"), [(False, [{"LentTo": "all", "Mode": "simple", "SparesServices": True}]), (True, None)]
+)
 def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_rule, expected) -> None:
     entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", ""))
     own = [document("DestinationRule", "shop/api", "{host: api.example.com}")] * has_own_rule
@@ -280,8 +283,7 @@ def test_the_tls_of_the_whole_mesh_is_for_each_namespace_without_a_rule(has_own_
     gateways = (to_json(item) for key, item in found.entries.items() if key.kind == "terminating-gateway")
     by_owner = {link["External"]["Owner"]: link["External"] for item in gateways for link in item["Services"]}
     assert by_owner["shop"].get("TLS") == expected
-    remarks = ["other namespaces than shop in plain text" in problem.reason for problem in found.problems]
-    assert remarks == ([] if has_own_rule else [True])
+    assert not found.problems
 
 
 def test_a_rule_that_replaces_the_tls_of_the_whole_mesh_is_reported() -> None:
@@ -289,6 +291,52 @@ def test_a_rule_that_replaces_the_tls_of_the_whole_mesh_is_reported() -> None:
     common, own = (("istio-system/api", f"{{{SIMPLE}}}"), ("shop/api", "{host: api.example.com}"))
     (problem,) = compile_offline([entry, *(document("DestinationRule", *item) for item in (common, own))]).problems
     assert problem.document.namespace == "shop" and "are in plain text" in problem.reason
+
+
+def test_a_caller_is_told_that_another_namespaces_tls_fails_its_calls() -> None:
+    entry = document("ServiceEntry", "shop/api", API.replace("exportTo: [.],", ""))
+    rule = document("DestinationRule", "shop/api", f"{{{SIMPLE.replace('SIMPLE', 'MUTUAL')}}}")
+    own = document("DestinationRule", "team/api", "{host: api.example.com}")
+    problems = compile_offline([entry, rule, own]).problems
+    (reason,) = (problem.reason for problem in problems if problem.document.namespace == "team")
+    assert "the calls fail: write a ServiceEntry for the host in team" in reason
+
+
+def wasm_plugin(path: str, spec: str) -> dict[str, Any]:
+    return document("WasmPlugin", path, f"{{url: 'file:///a.wasm', {spec}}}")
+
+
+@pytest.mark.parametrize(
+    ("spec", "protocols"),
+    [
+        ("selector: {matchLabels: {app: web}}", {"": "http", "p5001": "http"}),
+        ("targetRefs: [{kind: Service, name: web}], match: [{ports: [{number: 5001}]}]", {"p5001": "http"}),
+        ("selector: {matchLabels: {app: web}}, failStrategy: FAIL_OPEN", {}),
+        ("selector: {matchLabels: {app: web}}, match: [{mode: CLIENT}]", {}),
+    ],
+)
+def test_a_plugin_for_some_pods_makes_their_undeclared_ports_speak_http(spec: str, protocols: dict[str, str]) -> None:
+    web = service("shop/web", 5000, 5001, 6379)
+    web["spec"]["ports"][2]["name"] = "redis"
+    entry = compiled(web, wasm_plugin("shop/a", spec)).get("service-defaults shop/web", {})
+    found = {"": entry.get("Protocol"), **{port["Name"]: port["Protocol"] for port in entry.get("Ports", ())}}
+    assert {name: protocol for name, protocol in found.items() if protocol == "http"} == protocols
+
+
+@pytest.mark.parametrize("namespace", ["shop", "istio-system"])
+def test_a_plugin_for_a_namespace_names_the_ports_whose_requests_it_may_miss(namespace: str) -> None:
+    found = compile_offline([service("shop/web", 5000), wasm_plugin(f"{namespace}/a", "")])
+    assert ["may miss the requests to shop/web:5000" in problem.reason for problem in found.problems] == [True]
+    assert not [key for key in found.entries if key.kind == "service-defaults" and found.entries[key].protocol]
+
+
+@pytest.mark.parametrize(("match", "expected"), [("", ["*"]), ("match: [{ports: [{number: 81}]}]", ["p81"])])
+def test_a_plugin_for_a_service_is_for_the_ports_of_that_service(match: str, expected: list[str]) -> None:
+    plugin = wasm_plugin("shop/a", f"targetRefs: [{{kind: Service, name: web}}], {match}")
+    ((_, arguments),) = extensions(
+        compiled(service("shop/web", 80, 81), plugin)["workload-policy shop/a.shop.wasmplugin"]
+    )
+    assert arguments["ServicePorts"] == expected
 
 
 def test_a_plugin_that_closes_a_service_is_reported() -> None:
@@ -366,7 +414,7 @@ def test_calls_through_an_east_west_gateway_of_istio_are_reported() -> None:
     spec = f"{{hosts: [web.shop.global], location: MESH_INTERNAL, resolution: STATIC, {ports}}}"
     rule = document("DestinationRule", "shop/it", "{host: web.shop.global, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}")
     compiled(
-        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "", "spec.endpoints")
+        document("ServiceEntry", "shop/web", spec), rule, problems=("spec.trafficPolicy.tls.mode", "spec.endpoints")
     )
 
 

@@ -63,6 +63,45 @@ async def test_a_services_chain_stays_the_same_while_others_come_and_go() -> Non
     assert (endpoint.address, endpoint.port, endpoint.alternative) == ("127.0.0.1", 8081, "10.1.0.5")
 
 
+def count_plugins(snapshot: Snapshot) -> list[int]:
+    """Return the number of plugins in each chain of the public listener."""
+    (resource,) = (item for name, item in translate_snapshot(snapshot)[LISTENER].items() if "public_listener" in name)
+    named = unpack(Resource.FromString(resource.encoded).resource).filter_chains[: len(chains(snapshot))]
+    managers = (unpack(chain.filters[-1].typed_config) for chain in named)
+    return [sum("lictor.plugin" in item.name for item in manager.http_filters) for manager in managers]
+
+
+@pytest.mark.parametrize(
+    ("services", "service_ports", "expected"),
+    [
+        (["web"], ["*"], [1, 1, 0]),
+        (["admin"], ["*"], [0, 0, 1]),
+        (["web", "canary"], [""], [1, 1, 0]),
+        (["web", "canary", "admin"], ["*"], [1, 1, 1]),
+        (["admin"], None, [1, 1, 1]),
+    ],
+)
+async def test_a_plugin_for_a_service_runs_once_at_the_ports_of_its_program(services, service_ports, expected) -> None:
+    world = World()
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ServicePorts": service_ports}}
+    await world.write(Kind="workload-policy", Name="a", Selector={"Services": services}, EnvoyExtensions=[plugin])
+    ports = {"web": 80, "canary": 80, "admin": 90}
+    proxies = [await register(world, name, port, Config={"protocol": "http"}) for name, port in ports.items()]
+    assert count_plugins(await compose(world, *proxies)) == expected
+
+
+async def test_plain_calls_to_a_port_of_no_service_pass_through_a_plugin() -> None:
+    world = World()
+    await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny"}}
+    await world.write(Kind="workload-policy", Name="a", MutualTLS={"Mode": "permissive"}, EnvoyExtensions=[plugin])
+    web = await register(world, "web", Mode="transparent", Config={"pod_address": {"undeclared_ports": [9090]}})
+    snapshot = await compose(world, web)
+    (plain,) = (chain for chain in chains(snapshot) if chain.port == 9090)
+    unrecognized = [item for item in listener(snapshot, plain.proxy.clusters[0].cluster).chains if not item.protocols]
+    assert [(type(item.proxy), item.plain_only) for item in unrecognized] == [(HttpProxy, True), (TcpProxy, False)]
+
+
 async def test_a_further_service_evades_no_intention() -> None:
     world = World()
     world.default_allow = False

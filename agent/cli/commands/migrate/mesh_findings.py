@@ -1,7 +1,7 @@
 """Derives from Kubernetes objects what would behave otherwise under lictor than under Istio or Linkerd. Pure."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -28,11 +28,9 @@ from kubernetes_controller.pods.resources import pod_amounts
 from kubernetes_controller.pods.transparency import forbidding_level
 from mesh.documents.document import DENIES_MORE
 from mesh.documents.istio import gateways, mesh_config
-from mesh.documents.istio.origination import PLAIN_ELSEWHERE
+from mesh.documents.istio.plugins import MAY_MISS_REQUESTS
 from mesh.documents.names import ISTIO_ROOT
-from mesh.policies.selection import ALLOW_ANY, REGISTRY_ONLY
 from mesh.services.labels import DEFAULT_INBOUND_POLICY
-from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
 _SYSTEM = ("kube-system", "kube-public", "kube-node-lease", "linkerd", "lictor")
 _PROXY_USERS = {switches.ISTIO: 1337, switches.LINKERD: 2102}
@@ -199,12 +197,10 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     others = [item for item in objects if item.get("kind") != "Pod"]
     everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
     compiled = compile_offline(everything, inherited_classes=(switches.ISTIO,))
-    is_closed = _is_registry_only(compiled.entries.values())
-    has_other_callers = len({item.namespace.name for item in workloads}) > 1
     for problem in dict.fromkeys(compiled.problems):
         is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
         is_lost |= problem.reason == gateways.NOT_RUN
-        is_lost |= PLAIN_ELSEWHERE in problem.reason and has_other_callers and not is_closed
+        is_lost |= problem.reason.startswith(MAY_MISS_REQUESTS)
         level = MUST if is_lost or problem.refused or problem.code == DENIES_MORE else DIFFERS
         yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
     for item in objects:
@@ -212,16 +208,6 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
         if group.endswith((".istio.io", "linkerd.io")) and not is_watched(group, kind):
             about = msgspec.convert(_without_nulls(item.get("metadata") or {}), Metadata)
             yield Finding(DIFFERS, _subject(item, about), "has no effect: lictor does not read this kind")
-
-
-def _is_registry_only(entries: Iterable[object]) -> bool:
-    """Return whether the mesh's outbound policy is registry-only, and no Sidecar sets another."""
-    policies = [
-        (entry.is_default, entry.egress.outbound_policy)
-        for entry in entries
-        if isinstance(entry, WorkloadPolicyConfigEntry) and entry.egress is not None
-    ]
-    return (True, REGISTRY_ONLY) in policies and all(policy != ALLOW_ANY for _, policy in policies)
 
 
 def _check_settings(

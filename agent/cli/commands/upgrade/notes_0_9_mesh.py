@@ -330,7 +330,8 @@ NOTES = (
     Note(
         "Calls to a `ServiceEntry` no longer leave in plain text despite a rule for TLS",
         "Calls to these hosts are encrypted where a document says so, and fail if lictor lacks that kind of TLS. "
-        "`lictor migrate check -kubernetes` names such documents.",
+        "`lictor migrate check -kubernetes` names such documents. Once a rule is written again, other namespaces use "
+        "its TLS, too; and if the host's name is an alias of a Service, that Service must be the entry's endpoint.",
         lambda cluster: cluster.documents("ServiceEntry"),
         restricts=True,
     ),
@@ -345,6 +346,13 @@ NOTES = (
         "A service's own plugin for HTTP is not skipped",
         "A service with such a plugin and no port for HTTP refuses all calls: set its protocol, or let the plugin "
         "match only outbound calls. The built-in proxy refuses the calls that a plugin should see.",
+        _find_plugins,
+        restricts=True,
+    ),
+    Note(
+        "No request to an undeclared port gets past a plugin for HTTP",
+        "Give the ports of these plugins' Services that carry no HTTP the appProtocol tcp. A plugin for one Service "
+        "that should also guard the other ports of its Pods needs a selector before it is written again.",
         _find_plugins,
         restricts=True,
     ),

@@ -6,7 +6,7 @@ import pytest
 
 from mesh.documents.names import Names
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
-from mesh.services.unproxied_pods import REGISTRY
+from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME
 from mesh.snapshot.dependencies import Chain, Endpoints
 from mesh.snapshot.parts import Cluster, Endpoint, Snapshot, TcpProxy
 from tests.mesh.snapshot.world import World, cluster, listener, table
@@ -27,6 +27,13 @@ class OneNamespace(Names):
         return [f"{namespace}-web"]
 
 
+class ReplacingIstio(OneNamespace):
+    """Such a cluster under `-replace=istio`."""
+
+    def replaces(self, mesh: str) -> bool:
+        return mesh == "istio"
+
+
 def document(kind: str, namespace: str, spec: str, name: str = "api") -> str:
     metadata = f"{{name: {name}, namespace: {namespace}}}"
     return f"---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n"
@@ -44,7 +51,7 @@ async def world() -> World:
 
 
 async def pod(world: World, namespace: str, **labels: str) -> Snapshot:
-    proxy = {"DestinationServiceName": "client", "Mode": "transparent"}
+    proxy = {"DestinationServiceName": "client", "Mode": "transparent", "Config": {"pod_address": {}}}
     meta = {"k8s-namespace": namespace, **labels}
     return await world.compose(
         await world.register(
@@ -96,6 +103,51 @@ async def test_where_all_calls_pass_another_namespaces_tls_takes_no_port(world: 
     await world.write(Kind="mesh")
     await world.write_documents(ORIGINATED + tls_rule(), OneNamespace(), "plain text")
     assert not [item for item in (await pod(world, "prod")).routes if item.name.startswith("destinations")]
+
+
+async def list_service(world: World, name: str, address: str, ports: str, opaque: str = "") -> None:
+    meta = {"k8s-namespace": "old", SERVICE_NAME: name, "k8s-service-ports": ports, "k8s-opaque-ports": opaque}
+    await world.register("k8s", "10.0.0.2", ID=name, Service=REGISTRY, Address=address, Meta=meta)
+
+
+async def test_in_place_of_istio_all_pods_use_another_namespaces_tls(world: World) -> None:
+    await world.write(Kind="mesh")
+    await list_service(world, "web", "10.96.0.1", "80")
+    await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())
+    snapshot = await pod(world, "prod")
+    assert outside_chains(snapshot) == {(80, "10.96.0.1"): PASSTHROUGH_CLUSTER, (80,): "detection_destinations:80"}
+    lent = called(snapshot)
+    assert (lent.discovery, lent.port, lent.tls.server_name) == ("original-destination", 443, "api.example")
+    assert called(snapshot, "*").name == PASSTHROUGH_HTTP_CLUSTER
+
+
+async def test_lent_tls_takes_no_address_of_a_service(world: World) -> None:
+    await world.write(Kind="mesh")
+    await list_service(world, "db", "10.96.0.1", "5432")
+    entry = api("team", "addresses: [10.96.0.1, 10.96.0.0/16]", "{number: 5432}")
+    await world.write_documents(entry + tls_rule(), ReplacingIstio())
+    chains = outside_chains(await pod(world, "prod"))
+    assert chains.pop((5432, "10.96.0.1")) == PASSTHROUGH_CLUSTER
+    assert list(chains) == [(5432, "10.96.0.0/16")] and PASSTHROUGH_CLUSTER not in chains.values()
+
+
+async def test_a_namespaces_own_entry_frees_it_from_lent_tls(world: World) -> None:
+    await world.write(Kind="mesh")
+    await world.write_documents(ORIGINATED + tls_rule() + api("prod", "resolution: DNS"), ReplacingIstio())
+    assert called(await pod(world, "prod")).tls is None
+
+
+@pytest.mark.parametrize(("spares", "expected"), [(True, {(5432, "10.96.0.2")}), (False, set())])
+async def test_a_service_that_may_be_a_host_keeps_its_tls(world: World, spares: bool, expected: set) -> None:
+    """Entries from before 0.9 lack `SparesServices`, and their host's name may be an alias of any Service."""
+    await world.write(Kind="mesh")
+    await list_service(world, "db", "10.96.0.1", "5432")
+    await list_service(world, "other", "10.96.0.2", "5432")
+    port = {"Number": 5432, "Protocol": "tcp", "Resolution": "dns", "Endpoints": [{"Address": "db.old.svc"}]}
+    external = {"Host": "db.example", "Ports": [port], "TLS": [{"Mode": "simple", "SparesServices": spares}]}
+    await world.write(Kind="terminating-gateway", Name="db", Services=[{"Name": "db", "External": external}])
+    chains = outside_chains(await pod(world, "prod"))
+    assert {key for key, name in chains.items() if name == PASSTHROUGH_CLUSTER} == expected and (5432,) in chains
 
 
 async def test_a_final_dot_does_not_lead_around_a_host(world: World) -> None:

@@ -5,6 +5,7 @@ import json
 import socket
 import ssl
 import subprocess
+import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -182,12 +183,16 @@ async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, mo
 
 
 class Cluster(Names):
-    """A Kubernetes cluster."""
+    """A Kubernetes cluster in which lictor has taken the place of Istio."""
 
     in_kubernetes = True
 
+    def replaces(self, mesh: str) -> bool:
+        return True
 
-async def test_another_namespaces_host_is_called_with_its_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+
+async def lend_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch, port: int) -> None:
+    """Let another namespace ask for TLS to two hosts at a port; only secure.example has a certificate."""
     authority = Authority(stand.folder)
     monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
     files = authority.files("secure", CertificateSpec("server", dns_names=("secure.example",)))
@@ -196,12 +201,46 @@ async def test_another_namespaces_host_is_called_with_its_tls(stand: Stand, monk
         {"kind": "ServiceEntry", "spec": {"hosts": ["secure.example", "impostor.example"]}},
         {"kind": "DestinationRule", "spec": {"host": "*.example", "trafficPolicy": {"tls": {"mode": "SIMPLE"}}}},
     ]
-    documents[0]["spec"]["ports"] = [{"number": 80, "name": "http", "protocol": "HTTP", "targetPort": secure.port}]
+    documents[0]["spec"]["ports"] = [{"number": port, "name": "http", "protocol": "HTTP", "targetPort": secure.port}]
     common = {"apiVersion": "networking.istio.io/v1", "metadata": {"name": "api", "namespace": "team"}}
     for item in translate([common | document for document in documents], Cluster()).entries:
         await stand.server.call("ConfigEntry.Apply", op="upsert", entry=item.entry)
+
+
+async def test_another_namespaces_host_is_called_with_its_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    await lend_tls(stand, monkeypatch, 80)
     await stand.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
     await stand.add("client", Mode="transparent")
     await stand.until(lambda: get("secure.example", 80), lambda found: found == "secure")
     assert (get("impostor.example", 80), get("other.example", 80)) == (503, 404)
+    assert not stand.plane.refused
+
+
+def send(port: int, data: bytes, delay: float) -> bytes:
+    """Return the first bytes of the response to some data."""
+    with socket.create_connection((HOST, port), 20, (CALLER, 0)) as connection:
+        time.sleep(delay)
+        connection.sendall(data)
+        return connection.recv(1000)
+
+
+async def test_lent_tls_leaves_the_other_calls_to_its_port_alone(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+    plain = stand.apps["plain"] = HttpApp("plain")
+    await lend_tls(stand, monkeypatch, plain.port)
+    await stand.add("client", Mode="transparent", Config={"pod_address": {}})
+    await stand.until(lambda: get("secure.example", plain.port), lambda found: found == "secure")
+    assert (get("impostor.example", plain.port), get("other.example", plain.port)) == (503, "plain")
+    for version, delay in (("1.0", 0), ("1.1", 1.5)):
+        request = f"GET / HTTP/{version}\r\nHost: impostor.example\r\n\r\n".encode()
+        assert b" 503 " in send(plain.port, request, delay), "no request leaves in plain text"
+    with (
+        socket.create_server(("127.0.0.5", plain.port)) as other,
+        socket.create_connection(other.getsockname(), 20, (CALLER, 0)) as connection,
+    ):
+        connection.sendall(b"\x10\x00 no request")
+        other.settimeout(20)
+        with other.accept()[0] as accepted:
+            assert accepted.recv(100) == b"\x10\x00 no request"
+            accepted.sendall(b"last words")
+        assert connection.recv(100) == b"last words"
     assert not stand.plane.refused

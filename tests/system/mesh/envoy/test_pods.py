@@ -5,6 +5,7 @@ import http.client
 import socket
 import ssl
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -13,12 +14,11 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from msgspec.structs import replace
 
+from mesh.envoy import detection
 from mesh.envoy.translate import translate_snapshot
 from mesh.requests import WeightedCluster
 from mesh.snapshot.dependencies import Identity
-from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, TcpProxy
-from model.scoped_ids import ScopedID
 from tests.mesh.envoy.apps import HOST, TcpApp, envoy_binary
 from tests.mesh.envoy.fields import unknown_fields
 from tests.support.process import free_ports
@@ -153,19 +153,46 @@ async def test_a_recognized_request_and_its_last_response_pass_unchanged(stand):
     assert "http.detected.downstream_rq_2xx: 1" in stand.stats("web-sidecar-proxy", "detected")
 
 
-async def test_a_plugin_sees_the_requests_that_are_recognized(stand):
+def send_late(context, port, data):
+    """Return the response to data that comes after the proxy has stopped waiting for a first request."""
+    with context.wrap_socket(socket.create_connection((HOST, port), 60), server_hostname="web") as connection:
+        time.sleep(3 * detection.TIMEOUT)
+        connection.sendall(data)
+        return connection.recv(1000)
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_no_request_to_an_undeclared_port_gets_past_a_plugin(stand, is_own):
     script = 'function envoy_on_request(request) request:respond({[":status"] = "418"}, "") end'
-    program, plugin = Program(), {"Name": "lictor/plugin", "Arguments": {"Lua": script}}
+    program, plugins = Program(), [{"Name": "lictor/plugin", "Arguments": {"Lua": script}}]
+    if not is_own:
+        await stand.write(Kind="workload-policy", Name="all", EnvoyExtensions=plugins)
     config = {"pod_address": {"undeclared_ports": [program.port]}}
-    port = await stand.add("web", program, Config=config, EnvoyExtensions=[plugin])
-    context, data = (
-        await make_context(stand, ssl.PROTOCOL_TLS_CLIENT),
-        b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n",
-    )
-    assert b" 418 " in await stand.until(lambda: exchange(context, port, "web", data), bool) and not program.requests
-    proxy = stand.proxies["web-sidecar-proxy"]
-    (problem,) = (await stand.compose(proxy, PodServices(ScopedID(proxy.id, ""), proxy))).problems
-    assert "misses the requests to web that are not recognized" in problem
+    port = await stand.add("web", program, Config=config, EnvoyExtensions=plugins if is_own else None)
+    context = await make_context(stand, ssl.PROTOCOL_TLS_CLIENT)
+    data = b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
+    assert b" 418 " in await stand.until(lambda: exchange(context, port, "web", data), bool)
+    assert b" 418 " in send_late(context, port, data)
+    for disguised in (b"GET / HTTP/1.0\r\n\r\n", b"\r\n" + data):
+        assert b" 418 " in exchange(context, port, "web", disguised)
+    assert not program.requests and not stand.plane.refused
+
+
+@pytest.mark.parametrize(("is_own", "expected"), [(True, False), (False, True)])
+async def test_only_a_plugin_for_many_services_lets_tls_pass_at_an_undeclared_port(stand, is_own, expected):
+    plugins = [{"Name": "lictor/plugin", "Arguments": {"Lua": "function envoy_on_request() end"}}]
+    if not is_own:
+        await stand.write(Kind="workload-policy", Name="all", EnvoyExtensions=plugins)
+    program = TcpApp("web")
+    config = {"pod_address": {"undeclared_ports": [program.port]}}
+    port = await stand.add("web", program, Config=config, EnvoyExtensions=plugins if is_own else None)
+    context, hello = await make_context(stand, ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
+    await stand.until(lambda: exchange(context, port, "web", b"?\r\n\r\n"), lambda response: b" 400 " in response)
+    with context.wrap_socket(socket.create_connection((HOST, port), 60), server_hostname="web") as connection:
+        connection.sendall(hello.read())
+        assert connection.recv(1000).startswith(b"web\n") == expected
 
 
 async def test_the_tables_lead_each_of_many_addresses_to_the_chain_of_its_service(stand):

@@ -130,31 +130,12 @@ def test_the_port_of_a_breaker_is_not_balanced_by_connection():
     assert not any("balanced" in found.text for found in review_objects([SHOP, deployment(), service]).findings)
 
 
-CLOSED_MESH = {
-    "apiVersion": "v1",
-    "kind": "ConfigMap",
-    "metadata": {"namespace": "istio-system", "name": "istio"},
-    "data": {"mesh": "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"},
-}
-OPEN_SIDECAR = document("Sidecar", "outboundTrafficPolicy: {mode: ALLOW_ANY}", "networking.istio.io/v1")
-
-
-@pytest.mark.parametrize(
-    ("namespace", "others", "level"),
-    [
-        ("shop", [], DIFFERS),
-        ("team", [], MUST),
-        ("team", [CLOSED_MESH], DIFFERS),
-        ("team", [CLOSED_MESH, OPEN_SIDECAR], MUST),
-    ],
-)
-def test_tls_that_other_namespaces_would_lose_needs_a_change(namespace, others, level):
-    version, caller = "networking.istio.io/v1", deployment()
-    caller["metadata"]["namespace"] = namespace
-    entry = document("ServiceEntry", "{hosts: [api.example], ports: [{number: 80, protocol: HTTP}]}", version)
-    rule = document("DestinationRule", "{host: api.example, trafficPolicy: {tls: {mode: SIMPLE}}}", version)
-    findings = review_objects([SHOP, deployment(), caller, entry, rule, *others]).findings
-    assert [finding.level for finding in findings if "plain text" in finding.text] == [level]
+def test_a_plugin_that_may_miss_requests_needs_a_change():
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "shop", "name": "web"}}
+    service["spec"] = {"selector": {"app": "web"}, "ports": [{"port": 5000}]}
+    plugin = document("WasmPlugin", "{url: 'file:///a.wasm'}", "extensions.istio.io/v1alpha1")
+    findings = review_objects([SHOP, deployment(), service, plugin]).findings
+    assert [finding.level for finding in findings if "may miss the requests to shop/web:5000" in finding.text] == [MUST]
 
 
 def test_a_pod_that_requires_identities_at_some_ports_is_closed_to_plain_callers():
