@@ -557,7 +557,8 @@ def is_detection(name: str) -> bool:
 
 
 def is_outbound_detection(name: str) -> bool:
-    return name.startswith(detection(_DESTINATIONS))
+    """Return whether a name is that of the `detection` for a table of destinations, with or without an owner."""
+    return name.rpartition("~")[2].startswith(detection(_DESTINATIONS))
 
 
 def inner_tls_cluster(digest: str) -> str:

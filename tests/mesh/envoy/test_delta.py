@@ -141,6 +141,21 @@ def test_clusters_that_lead_to_others_come_after_them(stream: DeltaStream) -> No
     assert said(acknowledge(stream, first))[0] == "Cluster web=2"
 
 
+def test_an_internal_listener_exists_for_as_long_as_a_chain_leads_to_it(stream: DeltaStream) -> None:
+    internal, common = "pod~detection_destinations:80", {"clusters": ["web"], "endpoints": ["web"]}
+    stream.set_target(target(**common, listeners=["in=2", internal], routes=["r", "hosts"]))
+    first = stream.responses()
+    assert said(first) == [f"Listener {internal}=1"]
+    stream.receive(Request(ROUTES, ("hosts",)))
+    then = acknowledge(stream, first)
+    assert said(then) == ["RouteConfiguration hosts=1", "Listener in=2"]
+    acknowledge(stream, then)
+    stream.set_target(target(**common, listeners=["in=3"], routes=["r"]))
+    first = stream.responses()
+    assert said(first) == ["Listener in=3"]
+    assert said(acknowledge(stream, first)) == [f"Listener -{internal}"]
+
+
 def test_a_cluster_waits_for_endpoints_that_changed_while_unreferenced(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["all"], endpoints=["all"], listeners=["in"], routes=["r=2"]))
     clusters = stream.responses()
