@@ -75,8 +75,7 @@ def _list_calling_peers(
     """Return the peers that may connect, and those whose requests may be relayed; see `mesh.snapshot.peer_paths`."""
     digest = access.exports_digest
     for bundle in access.direct:
-        keep_for = DIRECT_OVERLAP if bundle in access.consumers else OVERLAP
-        draft.current_paths.add(PeerPath(service, False, keep_for, bundle, digest))
+        draft.current_paths.add(PeerPath(service, False, DIRECT_OVERLAP, bundle, digest))
     for bundle in access.relayed:
         keep_for = RELAY_DRAIN + OVERLAP if bundle in access.consumers else OVERLAP
         draft.current_paths.add(PeerPath(service, True, keep_for, bundle, digest))

@@ -17,7 +17,7 @@ from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_clusters import list_entries, local_cluster, subset_endpoints
 from mesh.snapshot.parts import Endpoint, FilterChain, TcpProxy, port_protocol
-from mesh.snapshot.peer_paths import GATEWAY_DELAY, OVERLAP, RELAY_DELAY, RELAY_DRAIN, PeerName, PeerPath
+from mesh.snapshot.peer_paths import DIRECT_OVERLAP, GATEWAY_DELAY, RELAY_DELAY, RELAY_DRAIN, PeerName, PeerPath
 from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.traffic import compose_balancing
 from model.feature_gates import FULL_EXPORTS
@@ -170,7 +170,7 @@ def _list_targets(
             targets[path.name.server_name] = path.target
     for name in names:
         targets[name.server_name] = target
-        draft.current_paths.add(PeerPath(exported, False, OVERLAP, name=name, target=target))
+        draft.current_paths.add(PeerPath(exported, False, DIRECT_OVERLAP, name=name, target=target))
     return targets
 
 

@@ -4,12 +4,13 @@ Routers, splitters and redirects decide which service gets the calls, and whethe
 gateways and the callers learn of a change separately, and the callers, being another cluster's, acknowledge nothing.
 
 1. The proxies of the services accept the new path at once, and the gateways of both sides a new server name.
-2. After `GATEWAY_DELAY`, gateways begin to relay, and callers are told the new server name.
-3. After `CALLER_DELAY`, callers replace their direct connections by relayed ones.
-4. After `RELAY_DELAY`, gateways cease to relay. Callers were told at once, or are by then if the leader has changed.
-5. After `OVERLAP`, former targets refuse the peer, and gateways the old server name.
+2. After `GATEWAY_DELAY`, gateways begin to relay. If they are to cease, callers are told the new server name.
+3. After `CALLER_DELAY`, callers are told any other new server name, and replace direct connections by relayed ones.
+4. After `RELAY_DELAY`, gateways cease to relay. Callers have been told, or are by then if the leader has changed.
+5. After `OVERLAP`, former targets refuse the requests that gateways relay.
 6. After `LAST_CALLER_DELAY`, callers replace their connections again, and accept only gateways that relay.
-7. After `DIRECT_OVERLAP`, the exported service refuses direct calls. That, too, leaves time for a new leader.
+7. After `DIRECT_OVERLAP`, former targets and the exported service refuse direct calls, and gateways the old server
+   name. That, too, leaves time for a new leader, and for callers that are slow to follow.
 8. Until `RELAY_DRAIN`, a gateway serves the connections that it has relayed: their streams, and one more request.
 
 A proxy keeps only a path that it is serving, and only while its export and the peer's roots stay. Intentions apply.

@@ -20,13 +20,25 @@ class OfferedPath(NamedTuple):
 class OfferHistory:
     """What one peer has been told about one service. `now` is in seconds, from a monotonic clock."""
 
-    __slots__ = ("_direct_identities", "_gateways", "_moved_at", "_path", "_relayed_only_at", "next_deadline")
+    __slots__ = (
+        "_changed_at",
+        "_direct_identities",
+        "_gateways",
+        "_latest_path",
+        "_moved_at",
+        "_path",
+        "_relayed_only_at",
+        "next_deadline",
+    )
 
     def __init__(self) -> None:
         self._path: OfferedPath | None = None
         self._gateways: Sequence[CheckServiceNode] = ()
         self._moved_at: float | None = None
         """Since when the path that the peer knows is not the current one."""
+        self._latest_path: OfferedPath | None = None
+        self._changed_at = -math.inf
+        """Since when `_latest_path` is the current one."""
         self._direct_identities: Sequence[str] = ()
         self._relayed_only_at = -math.inf
         self.next_deadline = math.inf
@@ -34,10 +46,14 @@ class OfferHistory:
 
     def choose(self, path: OfferedPath, gateways: Sequence[CheckServiceNode], now: float) -> list[CheckServiceNode]:
         """Return the rows that the peer is to have now, given those for the current path."""
+        if path != self._latest_path:
+            self._latest_path, self._changed_at = path, now
         if self._path is not None and path != self._path:
             if self._moved_at is None:
                 self._moved_at = now
-            self.next_deadline = self._moved_at + _find_delay(self._path, path)
+            # Each change needs its own delay, but the path that the peer knows does not stay open for ever.
+            ready_at = self._changed_at + _find_delay(self._path, path)
+            self.next_deadline = min(ready_at, self._moved_at + 2 * CALLER_DELAY)
             if now < self.next_deadline:
                 return [_announce_name(row, path.direct_name) for row in self._gateways]
             if path.is_relayed and not self._path.is_relayed and self._gateways:
@@ -53,9 +69,10 @@ class OfferHistory:
 
 def _find_delay(known: OfferedPath, current: OfferedPath) -> float:
     """Return the seconds that gateways and proxies get before callers learn of a change."""
-    if known.is_relayed == current.is_relayed:
-        return GATEWAY_DELAY
-    return CALLER_DELAY if current.is_relayed else 0.0
+    if current.is_relayed or not known.is_relayed:
+        return CALLER_DELAY
+    # Gateways soon cease to relay, so callers wait only if gateways must first learn where a server name leads.
+    return GATEWAY_DELAY if current.direct_name != known.direct_name else 0.0
 
 
 def _announce_name(row: CheckServiceNode, name: str) -> CheckServiceNode:

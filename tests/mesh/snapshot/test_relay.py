@@ -183,6 +183,27 @@ async def test_a_service_accepts_a_peer_for_a_while_after_the_routes_have_left_i
     assert await observe_paths(world, admin, OVERLAP) == (True, False, False)
 
 
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+@pytest.mark.parametrize("ending", ["time", "export"])
+async def test_a_former_target_of_a_redirect_waits_for_slow_callers_while_the_export_stays(world, protocol, ending):
+    ports = [{"Name": "main", "Port": 8080, "Default": True}, {"Name": "metrics", "Port": 9090}]
+    admin = await world.sidecar("admin", "10.0.0.2", LocalServicePorts=ports)
+    world.peer_paths[admin.id] = PathHistory()
+    await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": protocol})
+
+    async def trusts_peer(seconds=0.0):
+        world.now += seconds
+        return any("their root" in item.roots for item in (await world.compose(admin)).trust)
+
+    for target in ("admin", "other"):
+        await world.write(Kind="service-resolver", Name="web", Redirect={"Service": target})
+        assert await trusts_peer()
+    assert await trusts_peer(DIRECT_OVERLAP - 1)
+    if ending == "export":
+        await export(world, "third")
+    assert not await trusts_peer(1 if ending == "time" else 0)
+
+
 async def test_requests_that_are_redirected_to_another_service_are_relayed(world) -> None:
     web, admin = await world.sidecar("web"), await world.sidecar("admin", "10.0.0.2")
     await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "admin"})
@@ -247,7 +268,8 @@ async def test_an_earlier_server_name_keeps_its_target_while_callers_learn_the_n
     assert await list_targets() == {"web": "1"}
     await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "second"})
     assert await list_targets() == {"web": "1", "second": "2"}
-    assert await list_targets(OVERLAP) == {"web": "2", "second": "2"}
+    assert await list_targets(DIRECT_OVERLAP - 1) == {"web": "1", "second": "2"}
+    assert await list_targets(1) == {"web": "2", "second": "2"}
     await world.write(Kind="service-resolver", Name="web", Redirect={"Service": "third"})
     assert await list_targets() == {"web": "3", "second": "2", "third": "3"}
     await world.write(Kind="service-resolver", Name="web")

@@ -201,10 +201,10 @@ async def test_full_exports_trust_a_peer_of_the_own_domain_without_a_new_stream(
         assert not running.done()
 
 
-@pytest.mark.parametrize("delay", ["CALLER_DELAY", "GATEWAY_DELAY"])
-async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gateways(delay, monkeypatch) -> None:
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gateways(protocol, monkeypatch) -> None:
     async def lead_to(name):
-        if delay == "CALLER_DELAY":
+        if protocol == "http":
             await put(
                 server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"PathExact": f"/{name}"}}}]
             )
@@ -218,11 +218,11 @@ async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gate
             await server.call_wire("Catalog.Register", {"Node": name, "Address": "10.0.0.1", "Service": sidecar})
             await put(server, Kind="service-resolver", Name="web", Redirect={"Service": name})
 
-    monkeypatch.setattr(offers, delay, 3600)
+    monkeypatch.setattr(offers, "CALLER_DELAY", 3600)
     monkeypatch.setattr(offers, "LAST_CALLER_DELAY", 0)
     server = await create_server(row := Peering(id="1", name="west"))
     await server.call("Operator.FeatureGateSet", name=FULL_EXPORTS, enabled=True)
-    await put(server, Kind="service-defaults", Name="web", Protocol="http" if delay == "CALLER_DELAY" else "tcp")
+    await put(server, Kind="service-defaults", Name="web", Protocol=protocol)
     await put(
         server, Kind="exported-services", Name="default", Services=[{"Name": "web", "Consumers": [{"Peer": "west"}]}]
     )
@@ -240,6 +240,6 @@ async def test_callers_learn_of_a_first_router_or_a_redirect_only_after_the_gate
         assert running._send_resource.call_count == 2
         assert running._send_resource.call_args != new._send_resource.call_args
 
-        monkeypatch.setattr(offers, delay, 0.01)
+        monkeypatch.setattr(offers, "CALLER_DELAY", 0.01)
         await lead_to("b")
         await until_async(lambda: running._send_resource.call_args == new._send_resource.call_args)
