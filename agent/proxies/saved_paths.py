@@ -59,9 +59,11 @@ class SavedPaths:
         """Write the file, unless no peer may call any proxy. This blocks."""
         proxies = []
         for (proxy_id, reads_http), history in histories.items():
-            kept = [(path, deadline - now) for path, deadline in history.deadlines.items()]
-            if history.current or kept:
-                proxies.append(_Proxy(proxy_id.id, proxy_id.namespace, reads_http, list(history.current), kept))
+            # Earlier routes would expire before the agent is back.
+            current = [path for path in history.current if path.chain is None]
+            kept = [(path, deadline - now) for path, deadline in history.deadlines.items() if path.chain is None]
+            if current or kept:
+                proxies.append(_Proxy(proxy_id.id, proxy_id.namespace, reads_http, current, kept))
         if self._file is None or not proxies:
             return
         try:

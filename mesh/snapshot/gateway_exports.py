@@ -17,7 +17,15 @@ from mesh.snapshot.draft import Draft, Unavailable
 from mesh.snapshot.endpoints import MAX_WEIGHT
 from mesh.snapshot.gateway_clusters import list_entries, local_cluster, subset_endpoints
 from mesh.snapshot.parts import Endpoint, FilterChain, TcpProxy, port_protocol
-from mesh.snapshot.peer_paths import DIRECT_OVERLAP, GATEWAY_DELAY, RELAY_DELAY, RELAY_DRAIN, PeerName, PeerPath
+from mesh.snapshot.peer_paths import (
+    CALLER_DELAY,
+    DIRECT_OVERLAP,
+    GATEWAY_DELAY,
+    RELAY_DELAY,
+    RELAY_DRAIN,
+    PeerName,
+    PeerPath,
+)
 from mesh.snapshot.relay import compose_relay
 from mesh.snapshot.traffic import compose_balancing
 from model.feature_gates import FULL_EXPORTS
@@ -138,13 +146,27 @@ def _choose_path(
                 draft.kept_paths.add(direct)
                 return find_peer_target(exported, lookup, draft.datacenter, may_divert=False), None
             draft.current_paths.add(relayed)
-            return target, chain
+            return target, _choose_routes(draft, exported, chain)
         if relayed in earlier and chain.protocol in L7_PROTOCOLS:
             draft.kept_paths.add(relayed)
             return target, chain
     if target.service == exported:  # For another service, callers request another server name.
         draft.current_paths.add(direct)
     return target, None
+
+
+def _choose_routes(draft: Draft, exported: ServiceRef, chain: CompiledDiscoveryChain) -> CompiledDiscoveryChain:
+    """Return the chain by which to relay: for a while the earlier one, if a new target may still refuse the peer."""
+    for path in draft.list_earlier_paths(exported):
+        if path.chain is not None and not _list_services(chain) <= _list_services(path.chain):
+            draft.kept_paths.add(path)
+            return path.chain
+    draft.current_paths.add(PeerPath(exported, True, CALLER_DELAY, chain=chain))
+    return chain
+
+
+def _list_services(chain: CompiledDiscoveryChain) -> set[ServiceRef]:
+    return {target.service_ref for target in (chain.targets or {}).values()}
 
 
 def _list_targets(

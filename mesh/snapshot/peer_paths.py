@@ -6,6 +6,7 @@ gateways and the callers learn of a change separately, and the callers, being an
 1. The proxies of the services accept the new path at once, and the gateways of both sides a new server name.
 2. After `GATEWAY_DELAY`, gateways begin to relay. If they are to cease, callers are told the new server name.
 3. After `CALLER_DELAY`, callers are told any other new server name, and replace direct connections by relayed ones.
+   Gateways that relay already begin to follow routes to a new target.
 4. After `RELAY_DELAY`, gateways cease to relay. Callers have been told, or are by then if the leader has changed.
 5. After `OVERLAP`, former targets refuse the requests that gateways relay.
 6. After `LAST_CALLER_DELAY`, callers replace their connections again, and accept only gateways that relay.
@@ -23,6 +24,7 @@ from typing import NamedTuple
 from mesh.peer_targets import PeerTarget
 from mesh.snapshot.parts import TrustBundle
 from model.structs.catalog import ServiceRef
+from model.structs.discovery_chain import CompiledDiscoveryChain
 
 # Seconds from the change:
 GATEWAY_DELAY = 1.0
@@ -55,6 +57,8 @@ class PeerPath:
     exports_digest: str = ""
     name: PeerName | None = None
     target: PeerTarget | None = field(default=None, hash=False)
+    chain: CompiledDiscoveryChain | None = field(default=None, hash=False)
+    """The routes by which a gateway relays."""
 
 
 class PeerPaths(NamedTuple):

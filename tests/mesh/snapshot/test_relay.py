@@ -12,7 +12,15 @@ from mesh.proxy_code import UNPRIVILEGED
 from mesh.snapshot.dependencies import Entries
 from mesh.snapshot.draft import Unavailable
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.peer_paths import DIRECT_OVERLAP, GATEWAY_DELAY, OVERLAP, RELAY_DELAY, RELAY_DRAIN, PathHistory
+from mesh.snapshot.peer_paths import (
+    CALLER_DELAY,
+    DIRECT_OVERLAP,
+    GATEWAY_DELAY,
+    OVERLAP,
+    RELAY_DELAY,
+    RELAY_DRAIN,
+    PathHistory,
+)
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.commands import CommandType, encode_command
 from model.feature_gates import FULL_EXPORTS
@@ -202,6 +210,24 @@ async def test_a_former_target_of_a_redirect_waits_for_slow_callers_while_the_ex
     if ending == "export":
         await export(world, "third")
     assert not await trusts_peer(1 if ending == "time" else 0)
+
+
+async def test_a_gateway_follows_routes_to_a_new_target_once_that_has_had_time_to_accept_the_peer(world) -> None:
+    for number, name in enumerate(("web", "admin", "next"), 1):
+        await world.sidecar(name, f"10.0.0.{number}")
+    world.peer_paths["gw"] = PathHistory()
+
+    async def find_target(seconds=0.0):
+        world.now += seconds
+        gateway = await compose_gateway(world)
+        return gateway.find_cluster(gateway.routes[0].hosts[0].routes[0].clusters[0].cluster).service
+
+    await route_to(world, Service="admin")
+    assert await find_target() == "admin"
+    await route_to(world, Service="next")
+    assert [await find_target(seconds) for seconds in (0, CALLER_DELAY - 1, 1)] == ["admin", "admin", "next"]
+    await route_to(world, Service="web")
+    assert await find_target() == "web", "it has been a target before"
 
 
 async def test_requests_that_are_redirected_to_another_service_are_relayed(world) -> None:
