@@ -434,6 +434,8 @@ PASSTHROUGH_HTTP_CLUSTER = "original-destination-http"
 """The same for requests, which keep their version of HTTP."""
 OTHER_PORTS_CLUSTER = f"{LOCAL_CLUSTER}@other-ports"
 """Leads from a Pod's sidecar to the port that a caller without TLS has dialed."""
+DIALED_PORTS_CLUSTER = f"{OTHER_PORTS_CLUSTER}-dialed"
+"""The same for requests, behind an internal listener."""
 NO_CLUSTER = "nowhere"
 """Stands for the cluster of a missing service: the response to such requests is 500."""
 

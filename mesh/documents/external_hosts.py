@@ -50,6 +50,8 @@ class ExternalHosts:
         """These add the TLS of rules for the whole mesh, once it is known which namespaces have rules of their own."""
         self.derived: dict[str, tuple[Document, str]] = {}
         """For the service of each result of `derive`, the document that needed it, and the service of its source."""
+        self.routed_ports: dict[tuple[str, int], tuple[Document, list[str]]] = {}
+        """For a service and a port number, the document whose routes lead to the service itself, and to which ports."""
         self.workloads: dict[str, list[Workload]] = {}
         """By namespace."""
         self.selected: set[Document] = set()

@@ -2,6 +2,7 @@
 
 import ipaddress
 import re
+from collections.abc import Callable
 
 from model.errors import RpcError
 from model.structs.config_entries import ExternalEndpoint, ExternalHost, ExternalPort, ExternalTLS
@@ -15,6 +16,8 @@ TLS_STRENGTHS = {"none": 0, "insecure": 1, "simple": 2, "mesh": 2}
 """The modes of `ExternalTLS`, by how well they protect a call."""
 DEPENDENTS, ALL_NAMESPACES = "dependents", "all"
 """The values of `ExternalTLS.lent_to`."""
+UNSUPPORTED_TLS = "unsupported-tls.invalid"
+"""The name that a host must have in place of TLS that cannot be held. No authority certifies it, so calls fail."""
 _LABEL = "[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 _MAX_PATH_BYTES = 107
@@ -46,16 +49,27 @@ def find_tls(external: ExternalHost, port: ExternalPort, subset: str = "") -> Ex
     )
 
 
-def lend_tls(external: ExternalHost, port: ExternalPort) -> ExternalTLS | None:
-    """Return the TLS with which other namespaces than a host's owner call the address that they dialed, if any.
+def lend_tls(external: ExternalHost, port: ExternalPort, is_home: Callable[[str], bool]) -> ExternalTLS | None:
+    """Return the TLS with which another namespace than a host's owner calls the address that it has dialed, if any.
 
-    The owner does not choose the server name: at an address that many sites share, it would choose the receiver.
+    Its `port` is the one to connect to. The owner does not choose the server name: at an address that many sites share,
+    it would choose the receiver.
     """
-    setting = find_tls(external, port)
+    secure = next((item for item in external.ports or () if item.number == port.tls_port), port)
+    setting = find_tls(external, secure)
     if port.protocol == TLS or setting.mode == "none" or not setting.lent_to:
         return None
-    names = setting.subject_alt_names or port.subject_alt_names or ([setting.sni] if setting.sni else None)
-    return ExternalTLS(lent_to=setting.lent_to, mode=setting.mode, subject_alt_names=names, spares_services=True)
+    if setting.export_to and not any(map(is_home, setting.export_to)):
+        return None
+    return ExternalTLS(
+        lent_to=setting.lent_to,
+        mode=setting.mode,
+        port=secure.target_port or secure.number,
+        spares_services=True,
+        subject_alt_names=setting.subject_alt_names
+        or secure.subject_alt_names
+        or ([setting.sni] if setting.sni else None),
+    )
 
 
 def parse_network(text: str) -> Network | None:
@@ -88,6 +102,8 @@ def check_external_host(external: ExternalHost, context: str) -> None:
     for position, port in enumerate(external.ports or ()):
         if problem := _port_problem(external.host, port):
             raise RpcError(f"{context}.Ports[{position}].{problem}")
+        if port.tls_port and port.tls_port not in numbers:
+            raise RpcError(f"{context}.Ports[{position}].TLSPort must be the Number of one of the ports")
     for position, tls in enumerate(external.tls or ()):
         if tls.sni and not is_host_name(tls.sni):
             raise RpcError(f"{context}.TLS[{position}].SNI must be a host name in lower case")

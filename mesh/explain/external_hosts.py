@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries.external_hosts import ALL_NAMESPACES, NONE, covers, lend_tls
+from mesh.entries.external_hosts import ALL_NAMESPACES, NONE, UNSUPPORTED_TLS, covers, lend_tls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.naming import split_label
@@ -18,7 +18,7 @@ from mesh.snapshot.egress.scope import EgressFilter, effective_egress
 from model.kinds import CONNECT_PROXY, EntryKind
 from model.namespaces import spelled
 from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef
-from model.structs.config_entries import ExternalHost, MeshConfigEntry
+from model.structs.config_entries import ExternalHost, ExternalTLS, MeshConfigEntry
 
 MAX_PROXIES = 50
 """Maximum number of the caller's proxies whose `Egress` is checked."""
@@ -52,7 +52,9 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
         if scope.visible_ports(external) and is_binding(external, is_home):
             return service
     if scope.passes_through or any(scope.visible_ports(item) for _, item in covering):
-        encrypted = {number for _, item in covering for number in _list_lent_ports(item, scope, proxy)}
+        lent = [call for _, item in covering for call in _list_lent_tls(item, hosts, scope, proxy)]
+        encrypted = {number for number, _ in lent}
+        _check_tls(name, [tls for _, tls in lent], findings)
         text = f"Calls of {call.source} to {name} go to the address that it dials; no route or rule applies to them"
         if encrypted:
             text += f", except that those to port {', '.join(map(str, sorted(encrypted)))} get TLS"
@@ -65,13 +67,25 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
     return None
 
 
-def _list_lent_ports(external: ExternalHost, scope: EgressFilter, proxy: NodeService) -> Iterator[int]:
-    """Yield the ports at which a proxy calls another namespace's host with that namespace's TLS."""
+def _list_lent_tls(
+    external: ExternalHost, hosts: Hosts, scope: EgressFilter, proxy: NodeService
+) -> Iterator[tuple[int, ExternalTLS]]:
+    """Yield the ports at which a proxy calls another namespace's host with that namespace's TLS, and that TLS."""
+    is_home = home_of(proxy).__eq__
+    own = (
+        port for item in hosts.by_service.values() if is_binding(item, is_home) for port in scope.visible_ports(item)
+    )
+    taken = {port.number for port in own if port.protocol == "tcp" and not port.addresses}
     for port in scope.visible_ports(external):
-        if (tls := lend_tls(external, port)) is None:
+        if port.number in taken or (tls := lend_tls(external, port, is_home)) is None:
             continue
         if not scope.passes_through or (tls.lent_to == ALL_NAMESPACES and has_pod_address(proxy)):
-            yield port.number
+            yield port.number, tls
+
+
+def _check_tls(host: str, settings: Sequence[ExternalTLS], findings: Findings) -> None:
+    if any(UNSUPPORTED_TLS in (tls.subject_alt_names or ()) for tls in settings):
+        findings.fault("host-tls-unsupported", f"A rule asks for TLS to {host} that lictor lacks, so those calls fail")
 
 
 def check_external_target(service: ServiceRef, cluster: Cluster, findings: Findings) -> bool:
@@ -81,6 +95,7 @@ def check_external_target(service: ServiceRef, cluster: Cluster, findings: Findi
     external = _list_hosts(cluster).by_service.get(service)
     if external is None:
         return False
+    _check_tls(external.host, external.tls or (), findings)
     ports = "; ".join(_describe_ports(external))
     findings.note("external-host", f"The caller's proxy calls {external.host} itself, with no intention: {ports}")
     findings.hidden("host-unseen", f"Whether {external.host} responds was not tested", ADDRESS=external.host)

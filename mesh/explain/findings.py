@@ -109,6 +109,7 @@ ADVICE = {
     "host-behind-gateway": "",
     "host-unknown": "Write a ServiceEntry for it, or check the name.",
     "host-not-visible": "Check exportTo of its ServiceEntry, and the egress hosts of the caller's Sidecar.",
+    "host-tls-unsupported": "The status of its DestinationRule or BackendTLSPolicy names the field.",
     "host-unseen": "Try it where the caller runs: curl -v ADDRESS",
     # The called instances
     "destination-unknown": "Register the service, or check the name.",

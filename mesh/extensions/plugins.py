@@ -37,6 +37,7 @@ class Plugin(Arguments, frozen=True):
 
     With `service_ports`, it leaves out the calls to the other services of a Pod. Of the calls to its own service it
     sees those to the ports with these names, where "" is the default one, and those to the ports that `match` lists.
+    With `reads_other_ports`, the ports of its Pod that no service lists are read as HTTP, so that it sees those calls.
     """
 
     configuration: str = ""
@@ -51,6 +52,7 @@ class Plugin(Arguments, frozen=True):
     priority: int = 0
     protocol: str = "http"
     pull_policy: str = ""
+    reads_other_ports: bool = False
     root_id: str = ""
     service_ports: list[str] | None = None
     sha256: Annotated[str, Name("SHA256")] = ""

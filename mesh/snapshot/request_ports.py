@@ -20,14 +20,16 @@ def has_explicit_protocol(draft: Draft, port: str) -> bool:
     return bool(protocol) and not (protocol == "tcp" and draft.settings.section(DECLARED_PROTOCOLS).items())
 
 
-def has_port_for_requests(draft: Draft) -> bool:
-    """Return whether any port of a sidecar's service speaks HTTP, or is one at which its proxy recognizes HTTP."""
+def list_request_ports(draft: Draft) -> list[int]:
+    """Return the ports of a sidecar's service that speak HTTP, or at which its proxy recognizes HTTP."""
     proxy, undeclared = draft.service.proxy, list_undeclared(draft)
     ports = {"": proxy.local_service_port, **{item.name.lower(): item.port for item in proxy.local_service_ports or ()}}
-    return any(
-        _find_protocol(draft, name) in L7_PROTOCOLS or (number in undeclared and not has_explicit_protocol(draft, name))
+    return [
+        number
         for name, number in ports.items()
-    )
+        if _find_protocol(draft, name) in L7_PROTOCOLS
+        or (number in undeclared and not has_explicit_protocol(draft, name))
+    ]
 
 
 def _find_protocol(draft: Draft, port: str) -> str:

@@ -8,10 +8,11 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.plugins import Plugin
 from mesh.extensions.rules import KINDS, decode_arguments, may_refuse_calls, version_matches
+from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.dependencies import EnabledFeatures, Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.plugin_ports import limit_to_services
-from mesh.snapshot.request_ports import has_port_for_requests
+from mesh.snapshot.request_ports import list_request_ports
 from model.feature_gates import STRICT_EXTENSIONS
 from model.go.weak_decode import WeakError
 from model.kinds import EntryKind
@@ -82,7 +83,7 @@ def is_unserved(draft: Draft, extension: EnvoyExtension, plugin: Plugin) -> bool
 
     The plugins of a whole mesh or namespace, or of some labels, leave out the services without HTTP, as in Istio.
     """
-    return plugin.guards_requests and not has_port_for_requests(draft) and is_own_extension(draft, extension)
+    return plugin.guards_requests and not list_request_ports(draft) and is_own_extension(draft, extension)
 
 
 def list_guards(draft: Draft, port: int) -> Iterator[EnvoyExtension]:
@@ -92,6 +93,17 @@ def list_guards(draft: Draft, port: int) -> Iterator[EnvoyExtension]:
             continue
         if limit_to_services(plugin, [draft]).matches("inbound", port):
             yield extension
+
+
+def list_other_guarded_ports(draft: Draft) -> set[int]:
+    """Return the ports that a Pod's plugins want read as HTTP unless a service lists them; 0 stands for all."""
+    ports = set[int]()
+    if not (draft.registration.reads_http and has_pod_address(draft.service)):
+        return ports
+    for _, plugin in list_used_extensions(draft):
+        if isinstance(plugin, Plugin) and plugin.guards_requests and plugin.reads_other_ports:
+            ports.update(plugin.inbound_ports or [0])
+    return ports
 
 
 def is_own_extension(draft: Draft, extension: EnvoyExtension) -> bool:

@@ -39,6 +39,7 @@ from model.structs.api_gateway import (
 from model.structs.catalog import HealthCheck
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_entries import (
+    ExternalPort,
     ExternalTLS,
     GlobalRateLimitConfigEntry,
     IngressGatewayConfigEntry,
@@ -130,7 +131,11 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
         JWTProviderConfigEntry: ("forward_token",),
         PolicyMutualTLS: ("inherit",),
     },
-    LogFormat.RELEASE_0_9: {BackendTLS: ("insecure_skip_verify", "http2"), ExternalTLS: ("lent_to", "spares_services")},
+    LogFormat.RELEASE_0_9: {
+        BackendTLS: ("insecure_skip_verify", "http2"),
+        ExternalPort: ("tls_port",),
+        ExternalTLS: ("export_to", "lent_to", "spares_services"),
+    },
 }
 """The fields that each format has added."""
 _NEWER = {

@@ -414,6 +414,7 @@ class ExternalPort(Wire, frozen=True):
     With the `resolution` none, calls go to the address that was dialed; with static or dns to the `endpoints`, or to
     the host itself. Endpoints with `accounts` (NAMESPACE/NAME) have sidecars, and are called with mutual TLS.
     `export_to` are the namespaces whose sidecars know the port; empty means all.
+    `tls_port` is another port to which the owner's routes lead; other namespaces then use the TLS of that one.
     """
 
     accounts: Annotated[list[str] | None, OMIT] = None
@@ -425,6 +426,7 @@ class ExternalPort(Wire, frozen=True):
     resolution: str = ""
     subject_alt_names: Annotated[list[str] | None, OMIT] = None
     target_port: Annotated[int, OMIT] = 0
+    tls_port: Annotated[int, Name("TLSPort"), OMIT, WIRE_OMIT] = 0
 
 
 class ExternalTLS(Wire, frozen=True):
@@ -432,9 +434,11 @@ class ExternalTLS(Wire, frozen=True):
 
     `lent_to` says which other namespaces than the host's owner use it, to the address that they have dialed:
     `dependents` are those that could not call the host without its definition, `all` adds the Pods of all others.
+    `export_to` limits these to some.
     With `spares_services`, calls to the addresses of Kubernetes' Services pass without it, even at the host's ports.
     """
 
+    export_to: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
     lent_to: Annotated[str, OMIT, WIRE_OMIT] = ""
     mode: str = ""
     port: Annotated[int, OMIT] = 0

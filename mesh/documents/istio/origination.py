@@ -1,6 +1,7 @@
 """The TLS that sidecars open to the hosts of a ServiceEntry, by a DestinationRule or a BackendTLSPolicy."""
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -9,26 +10,49 @@ from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
-from mesh.entries.external_hosts import ALL_NAMESPACES, DEPENDENTS, TLS, TLS_STRENGTHS, find_tls, is_host_name, lend_tls
+from mesh.entries.external_hosts import (
+    ALL_NAMESPACES,
+    DEPENDENTS,
+    TLS,
+    TLS_STRENGTHS,
+    UNSUPPORTED_TLS,
+    find_tls,
+    is_host_name,
+    lend_tls,
+    port_name,
+)
 from model.structs.config_entries import ExternalHost, ExternalTLS
 
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
-_CLOSED = ExternalTLS(mode="simple", subject_alt_names=["unsupported-tls.invalid"])
-"""No authority certifies a name in `invalid`, so every handshake fails."""
+_CLOSED = ExternalTLS(mode="simple", subject_alt_names=[UNSUPPORTED_TLS])
 
 
-def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, port: int = 0, subset: str = "") -> None:
+class TlsScope(NamedTuple):
+    """The port and the subset that a rule's `tls` is for, and the rule's `exportTo`; None for all."""
+
+    port: int
+    subset: str
+    namespaces: list[str] | None
+
+
+def originate_tls(document: Document, draft: Draft, service: str, tls: Fields, scope: TlsScope) -> None:
     """Add the `tls` of a DestinationRule for an external host, or for one of its ports or subsets."""
     setting = _read_setting(document, draft.external.by_service[service], tls)
-    _add(document, draft, service, msgspec.structs.replace(setting, port=port, subset=subset))
+    _add(
+        document,
+        draft,
+        service,
+        msgspec.structs.replace(setting, export_to=scope.namespaces, port=scope.port, subset=scope.subset),
+    )
 
 
 def strengthen_tls(
-    document: Document, draft: Draft, service: str, tls: Fields, port: int, subset: str, earlier: ExternalHost
+    document: Document, draft: Draft, service: str, tls: Fields, scope: TlsScope, earlier: ExternalHost
 ) -> None:
     """Add the `tls` of a rule for some callers. It is for all of them, wherever the `earlier` host has weaker TLS."""
+    port, subset, namespaces = scope
     subsets = [subset] if subset else list(dict.fromkeys(("", *(item.subset for item in earlier.tls or ()))))
     strengths = {
         (item.number, name): TLS_STRENGTHS[find_tls(earlier, item, name).mode]
@@ -40,7 +64,7 @@ def strengthen_tls(
     wanted = TLS_STRENGTHS["insecure" if is_unverified else "simple"]
     if weaker := [key for key, strength in strengths.items() if strength < wanted]:
         document.note(tls.path, "applies to all callers: lictor cannot limit TLS to some")
-        setting = _read_setting(document, earlier, tls)
+        setting = msgspec.structs.replace(_read_setting(document, earlier, tls), export_to=namespaces)
         settings = (msgspec.structs.replace(setting, port=number, subset=name) for number, name in weaker)
         _add(document, draft, service, *settings)
     else:
@@ -129,11 +153,12 @@ def _close(document: Document, refusal: DocumentRefused) -> ExternalTLS:
 
 def _add(document: Document, draft: Draft, service: str, *settings: ExternalTLS) -> None:
     external = draft.external.by_service[service]
+    is_exported = settings[0].export_to != [external.owner]
     settings = tuple(_set_callers(document, external, setting) for setting in settings)
     external = msgspec.structs.replace(external, tls=[*(external.tls or ()), *settings])
     draft.add_external_host(document, service, external)
     if settings[0].mode != "none" and not external.all_namespaces:
-        _note_other_namespaces(document, external, settings)
+        _note_other_namespaces(document, external, settings if is_exported else ())
 
 
 def _set_callers(document: Document, external: ExternalHost, setting: ExternalTLS) -> ExternalTLS:
@@ -142,12 +167,16 @@ def _set_callers(document: Document, external: ExternalHost, setting: ExternalTL
     A namespace's TLS can make another's calls fail. So it reaches all namespaces only where lictor has taken the place
     of Istio, in which that is the rule.
     """
+    export_to, setting = setting.export_to, msgspec.structs.replace(setting, export_to=None)
     if document.is_earlier or setting.mode == "none" or not document.names.in_kubernetes:
         return setting
     setting = msgspec.structs.replace(setting, spares_services=True)
-    if external.all_namespaces or all(port.export_to == [external.owner] for port in external.ports or ()):
+    only_owner = [external.owner]
+    is_private = export_to == only_owner or all(port.export_to == only_owner for port in external.ports or ())
+    if external.all_namespaces or is_private:
         return setting
-    return msgspec.structs.replace(setting, lent_to=ALL_NAMESPACES if document.names.replaces("istio") else DEPENDENTS)
+    lent_to = ALL_NAMESPACES if document.names.replaces("istio") else DEPENDENTS
+    return msgspec.structs.replace(setting, export_to=export_to, lent_to=lent_to)
 
 
 def _note_other_namespaces(document: Document, external: ExternalHost, settings: Sequence[ExternalTLS]) -> None:
@@ -173,6 +202,22 @@ def _note_other_namespaces(document: Document, external: ExternalHost, settings:
             f"move it and its ServiceEntry to {ISTIO_ROOT}, or set exportTo ['.'] if no other namespace calls the host"
         )
         document.note("", f"{effect}, unless they have REGISTRY_ONLY: {advice}")
+
+
+def lend_along_routes(draft: Draft) -> None:
+    """Let other namespaces use the TLS of the port to which a host's routes lead; they do not use the routes."""
+    for (service, number), (document, routed) in draft.external.routed_ports.items():
+        external = draft.external.by_service[service]
+        ports = {port.number: port for port in external.ports or ()}
+        if ports[number].tls_port or find_tls(external, ports[number]).mode != "none":
+            continue
+        by_name = {port_name(item): port for item, port in ports.items()} | {"": next(iter(ports.values()))}
+        targets = (by_name[name] for name in routed if name in by_name)
+        if (secure := next((port for port in targets if find_tls(external, port).lent_to), None)) is not None:
+            ports[number] = msgspec.structs.replace(ports[number], tls_port=secure.number)
+            draft.names = document.names
+            with reporting_refusal():
+                draft.add_external_host(document, service, msgspec.structs.replace(external, ports=[*ports.values()]))
 
 
 def inherit_tls(draft: Draft) -> None:
@@ -210,10 +255,10 @@ def _borrow_tls(external: ExternalHost, original: ExternalHost) -> ExternalHost:
     offered = {port.number: port for port in original.ports or ()}
     ports, settings = [], []
     for port in external.ports or ():
-        setting = lend_tls(original, offered[port.number]) if port.number in offered else None
+        setting = lend_tls(original, offered[port.number], external.owner.__eq__) if port.number in offered else None
         if setting is None:
             ports.append(port)
         else:
-            ports.append(msgspec.structs.replace(port, target_port=offered[port.number].target_port))
+            ports.append(msgspec.structs.replace(port, target_port=setting.port))
             settings.append(msgspec.structs.replace(setting, port=port.number, lent_to=""))
     return msgspec.structs.replace(external, ports=ports, tls=settings)

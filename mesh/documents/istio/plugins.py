@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -92,6 +92,12 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> _Resolved:
             if target.kind == "Service" and _has_only_tcp_ports(document, target.name):
                 reason = f"has no port for HTTP, so {target.name} refuses all calls: the plugin would see none"
                 document.note(target.field, reason, DENIES_MORE)
+    if parsed.selector.labels and plugin.guards_requests and document.names.is_applied() and not document.is_earlier:
+        plugin = msgspec.structs.replace(plugin, reads_other_ports=True)
+    if plugin.protocol == "http" and any(item.listener == "outbound" for item in plugin.match or ()):
+        document.note(
+            "spec.match", "sees the calls of its Pods only to ports that declare HTTP, or that a route makes HTTP"
+        )
     extension = EnvoyExtension(name=PLUGIN, arguments=plugin.to_arguments() or None)
     policy = WorkloadPolicyConfigEntry(envoy_extensions=[extension])
     if (plugin.url or plugin.lua) and document.names.in_kubernetes and document.reference.namespace != ISTIO_ROOT:
@@ -148,13 +154,19 @@ def _choose_http_ports(document: Document, scope: PolicyTargets, plugin: Plugin)
     undeclared = document.names.undeclared_ports("" if namespace == ISTIO_ROOT else namespace)
     ports = [item for item in _select_ports(document, scope, undeclared) if _is_matched(document, item, plugin)]
     if scope.selects and not document.is_earlier:
+        if ports:
+            advice = "give those that carry another protocol the appProtocol tcp"
+            document.note("", f"makes the undeclared ports {_describe_ports(ports)} speak HTTP: {advice}")
         return ports
     if unread := [item for item in ports if not _find_request_protocol(document, item)]:
-        places = ", ".join(f"{item.namespace}/{item.name}:{item.number}" for item in unread[:_MAX_NAMED_PORTS])
-        if len(unread) > _MAX_NAMED_PORTS:
-            places += f" and {len(unread) - _MAX_NAMED_PORTS} more"
+        places = _describe_ports(unread)
         document.note("", f"{MAY_MISS_REQUESTS} {places}: give each of these ports the appProtocol http or tcp")
     return []
+
+
+def _describe_ports(ports: Sequence[_ServicePort]) -> str:
+    text = ", ".join(f"{item.namespace}/{item.name}:{item.number}" for item in ports[:_MAX_NAMED_PORTS])
+    return text if len(ports) <= _MAX_NAMED_PORTS else f"{text} and {len(ports) - _MAX_NAMED_PORTS} more"
 
 
 def _is_matched(document: Document, item: _ServicePort, plugin: Plugin) -> bool:

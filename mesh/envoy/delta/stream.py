@@ -204,6 +204,10 @@ class DeltaStream:
         """Return whether Envoy has, or was sent, any version of a route table."""
         return self._subscriptions[ROUTES].version(name) is not None
 
+    def has_filter(self, name: str) -> bool:
+        """Return whether Envoy has, or was sent, any version of a filter."""
+        return self._subscriptions[FILTER].version(name) is not None
+
     def rejects_listener(self, name: str) -> bool:
         """Return whether a listener may have caused the last rejection, which usually names it."""
         return self.may_reject_listener(name) and name in self.list_rejected(LISTENER)

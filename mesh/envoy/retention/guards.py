@@ -40,6 +40,16 @@ def find_route_table(encoded: bytes) -> str:
     return next((table for table, _ in _list_http_filters(listener_components_pb2.FilterChain.FromString(encoded))), "")
 
 
+@functools.lru_cache(4096)
+def list_awaited_plugins(encoded: bytes) -> tuple[str, ...]:
+    """Return the names of the plugins whose configurations a chain waits for."""
+    chain = listener_components_pb2.FilterChain.FromString(encoded)
+    filters = (*chain.filters, *(item for _, item in _list_http_filters(chain)))
+    return tuple(
+        item.name for item in filters if item.HasField("config_discovery") and naming.is_plugin_filter(item.name)
+    )
+
+
 def encode_empty_table(name: str) -> Resource:
     """Return a route table without routes, which admits no request."""
     return encode_resource(name, route_pb2.RouteConfiguration(name=name))

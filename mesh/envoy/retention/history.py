@@ -22,6 +22,7 @@ from mesh.envoy.retention.guards import (
     encode_empty_table,
     encode_keyless_filter,
     find_route_table,
+    list_awaited_plugins,
 )
 from mesh.envoy.retention.state import ListenerState, RetiredChain, Room, flatten_layout, has_state, is_signed
 from mesh.envoy.retention.table_marks import find_marked, mark_table
@@ -55,6 +56,8 @@ class _Usage:
     """For how long it was current."""
     route_table: str
     """Empty for TCP, and for a chain from before a reconnect, whose table Envoy may have without reporting it."""
+    plugins: tuple[str, ...]
+    """The names of their filters; likewise empty after a reconnect."""
     unused_for: float = 0.0
     is_open: bool = False
     deadline: float = math.inf
@@ -96,7 +99,8 @@ class _Listener:
     def _begin_usage(self, chain: RetiredChain, now: float) -> _Usage:
         is_from_this_stream = chain.name in self.added_at or not self.is_restored
         table = find_route_table(chain.encoded) if is_from_this_stream and chain.admission.is_http else ""
-        return _Usage(now - self.added_at.get(chain.name, -math.inf), table)
+        plugins = list_awaited_plugins(chain.encoded) if is_from_this_stream else ()
+        return _Usage(now - self.added_at.get(chain.name, -math.inf), table, plugins)
 
     def apply(self, transition: Transition, now: float) -> None:
         """Replace the state by that of a transition."""
@@ -111,10 +115,12 @@ class _Listener:
         usage = self.usage[chain.name]
         return usage.unused_for >= UNUSED_AFTER or now >= usage.deadline
 
-    def prune(self, now: float, is_rejected: bool, gets_table: Callable[[str], bool]) -> None:
+    def prune(
+        self, now: float, is_rejected: bool, gets_table: Callable[[str], bool], gets_filter: Callable[[str], bool]
+    ) -> None:
         """Remove the retired chains that are unused, too old or too many, or that Envoy may be rejecting.
 
-        One whose route table Envoy never gets has had no connection, and the whole listener would wait for that table.
+        One whose route table or plugin Envoy never gets has had no connection, and the whole listener would wait.
         """
         state, usage = self.state, self.usage
         if not state.retired:
@@ -124,6 +130,7 @@ class _Listener:
                 usage[name].unused_for = 0.0
         kept = [chain for chain in state.retired if not self.has_expired(chain, now)]
         kept = [chain for chain in kept if not (table := usage[chain.name].route_table) or gets_table(table)]
+        kept = [chain for chain in kept if all(map(gets_filter, usage[chain.name].plugins))]
         if is_rejected:
             valid = dict(list_chains(self.accepted)) if self.accepted is not None else {}
             kept = [chain for chain in kept if chain.name in valid]
@@ -383,7 +390,8 @@ class ChainHistory:
             listener = self._listeners[name]
             may_be_rejected = self._delta.may_reject_listener(name)
             has_rejection |= may_be_rejected
-            listener.prune(now, self._delta.rejects_listener(name), partial(self._gets_table, target))
+            gets_table, gets_filter = partial(self._gets_table, target), partial(self._gets_filter, target)
+            listener.prune(now, self._delta.rejects_listener(name), gets_table, gets_filter)
             is_new = listener.resource is None
             listener.resource = room.encode(name, listener.state, listener.resource)
             if is_new and must_pause():
@@ -431,6 +439,9 @@ class ChainHistory:
 
     def _gets_table(self, target: Resources, name: str) -> bool:
         return name in target[ROUTES] or self._delta.has_route_table(name)
+
+    def _gets_filter(self, target: Resources, name: str) -> bool:
+        return name in target[FILTER] or self._delta.has_filter(name)
 
     def _handle_change(self, name: str, layout: ListenerLayout, target: Resources, now: float) -> None:
         listener, body = self._listeners.get(name), target[LISTENER][name].encoded

@@ -88,8 +88,8 @@ class _Port:
         """The names and addresses of the binding hosts with TLS."""
         self.may_spare_services = True
         """False if a host's TLS is also for the addresses of Kubernetes' Services."""
-        self.detects_http = False
-        """Whether connections without HTTP pass, although it has `hosts`."""
+        self.passes_tls = False
+        """Whether connections with TLS pass, although it has `hosts`."""
 
     def add_networks(self, chain: FilterChain, addresses: Sequence[str]) -> None:
         networks = [item for item in dict.fromkeys(map(parse_network, addresses)) if item and item not in self.networks]
@@ -169,7 +169,7 @@ class EgressChains:
             if is_binding(external, draft.is_home):
                 self._add_host(service, external, port)
         foreign = [
-            ExternalCall(service, external, port, lend_tls(external, port) or _PLAIN)
+            ExternalCall(service, external, port, lend_tls(external, port, draft.is_home) or _PLAIN)
             for service, external, port in visible
             if not is_binding(external, draft.is_home)
         ]
@@ -276,7 +276,7 @@ class EgressChains:
         self._open_hosts(lent, mesh_ports)
         for number, addresses in sorted(spared.items()):
             claims = self._port(number)
-            claims.detects_http = number in lent_numbers
+            claims.passes_tls = number in lent_numbers
             claims.take_addresses(passthrough_chain(self._draft), addresses)
 
     def _list_spared(self, claims: _Port) -> list[str]:
@@ -343,4 +343,4 @@ class EgressChains:
             self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
             proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])
             chain = FilterChain(proxy, naming.outbound_stats(table), port=port.number)
-            yield add_detection(self._draft, chain, passthrough_chain(self._draft)) if port.detects_http else chain
+            yield add_detection(self._draft, chain, passthrough_chain(self._draft)) if port.passes_tls else chain

@@ -99,9 +99,9 @@ class ExternalCall(NamedTuple):
 
 
 def dialed_cluster(draft: Draft, call: ExternalCall, trust_domain: str) -> Cluster:
-    """Return the cluster that opens TLS to the address that a caller has dialed, at the port's target."""
+    """Return the cluster that opens TLS to the address that a caller has dialed, at the port of the lent TLS."""
     name, protocol = naming.dialed_tls_cluster(call.service, call.port.number), draft.protocol(call.port.protocol)
-    cluster = Cluster(name, discovery="original-destination", protocol=protocol, port=call.port.target_port)
+    cluster = Cluster(name, discovery="original-destination", protocol=protocol, port=call.tls.port)
     return msgspec.structs.replace(cluster, tls=_client_tls(draft, call, cluster, trust_domain))
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from mesh import naming
 from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
+from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.calls.limits import max_headers_kb
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.inbound import InboundPort, local_endpoint
@@ -38,6 +39,37 @@ def add_detection(draft: Draft, port: InboundPort) -> InboundPort:
     draft.clusters[local.name] = msgspec.structs.replace(local, protocol="downstream", is_transparent=True)
     proxy = msgspec.structs.replace(proxy, clusters=to_listener)
     return port._replace(chain=msgspec.structs.replace(port.chain, proxy=proxy))
+
+
+def require_requests(draft: Draft, port: InboundPort) -> InboundPort:
+    """Return a service's port without HTTP that leads to a program's port with a plugin; it must be no way around."""
+    proxy = port.chain.proxy
+    if not isinstance(proxy, TcpProxy) or naming.is_detection(proxy.clusters[0].cluster):
+        return port
+    local = draft.clusters[draft.local_cluster_name(port.name)]
+    if not has_pod_address(draft.service):  # Its Envoy may lack internal listeners.
+        name = draft.service.proxy.destination_service_name
+        draft.add_problem(f'{name} would lead around a plugin at port {port.number}, so calls to it fail: set "http"')
+        return port._replace(
+            chain=msgspec.structs.replace(port.chain, proxy=msgspec.structs.replace(proxy, clusters=()))
+        )
+    draft.clusters[local.name] = msgspec.structs.replace(local, protocol="downstream", is_transparent=True)
+    proxy = msgspec.structs.replace(proxy, clusters=_add_listener(draft, local))
+    return port._replace(chain=msgspec.structs.replace(port.chain, proxy=proxy))
+
+
+def add_dialed_ports(draft: Draft, source_address: str) -> tuple[WeightedCluster]:
+    """Add the internal listener for whichever port a caller has dialed; returns the cluster that leads to it."""
+    local = Cluster(
+        naming.DIALED_PORTS_CLUSTER,
+        discovery="original-destination",
+        protocol="downstream",
+        has_default_limits=False,
+        source_address=source_address,
+        is_transparent=True,
+    )
+    draft.add_cluster(local)
+    return _add_listener(draft, local)
 
 
 def add_container_port(draft: Draft, number: int) -> tuple[WeightedCluster]:
@@ -70,7 +102,8 @@ def _guard_listener(draft: Draft, listener: Listener, services: Sequence[Draft])
         return listener
     *recognized, others = listener.chains
     assert isinstance(others.proxy, TcpProxy)
-    port = draft.clusters[others.proxy.clusters[0].cluster].endpoints[0].port
+    endpoints = draft.clusters[others.proxy.clusters[0].cluster].endpoints
+    port = endpoints[0].port if endpoints else 0
     guards = [(service, extension) for service in services for extension in list_guards(service, port)]
     if not guards:
         return listener
@@ -82,6 +115,8 @@ def _guard_listener(draft: Draft, listener: Listener, services: Sequence[Draft])
 
 def _add_listener(draft: Draft, local: Cluster) -> tuple[WeightedCluster]:
     name, to_program = naming.detection(local.name), (WeightedCluster(local.name),)
+    if name in draft.clusters:
+        return (WeightedCluster(name),)
     draft.add_cluster(Cluster(name, local.service, "internal", namespace=local.namespace, has_default_limits=False))
     route = Route(to_program, RequestMatch(path_prefix="/"), timeout=0, idle_timeout=0)
     draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),))

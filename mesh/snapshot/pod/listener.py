@@ -5,7 +5,7 @@ services nor on which is the main one: the registration that Envoy was started w
 answers to any server name. The others are chosen by their server names.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from typing import NamedTuple
 
 import msgspec
@@ -26,10 +26,16 @@ from mesh.snapshot.draft import Draft, PodServices
 from mesh.snapshot.endpoints import is_ip_address
 from mesh.snapshot.inbound import InboundPort
 from mesh.snapshot.parts import Cluster, FilterChain, KeyPair, TcpProxy
-from mesh.snapshot.pod.detection import add_container_port, add_detection, close_ways_around_plugins
+from mesh.snapshot.pod.detection import (
+    add_container_port,
+    add_detection,
+    add_dialed_ports,
+    close_ways_around_plugins,
+    require_requests,
+)
 from mesh.snapshot.pod.intentions import inherit, share_port
-from mesh.snapshot.request_ports import list_undeclared
-from mesh.snapshot.unapplied_extensions import list_guards
+from mesh.snapshot.request_ports import list_request_ports, list_undeclared
+from mesh.snapshot.unapplied_extensions import list_guards, list_other_guarded_ports
 from model.budget import charge
 from model.structs.catalog import NodeService
 
@@ -59,8 +65,8 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     default = next((service for service in services if not service.draft.inbound_suffix), services[0])
     secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
     secure += _compose_address_chains(services)
-    close_ways_around_plugins(draft)
     plain = _compose_plain_chains(services)
+    close_ways_around_plugins(draft)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
     listener = inbound.compose_listener(draft, chains, any(plain.values()))
     tls_ports = {listener.port}.union(*(_port_numbers(service.draft) for service in _dialed_directly(services)))
@@ -94,6 +100,8 @@ def _compose_services(main: Draft, pod: PodServices, trust_domain: str) -> list[
     for draft in own:
         for number in _port_numbers(draft):
             by_port.setdefault(number, []).append(draft)
+    with_requests = {number for draft in own for number in list_request_ports(draft)} - {0}
+    guarded = {number for number in with_requests if any(any(list_guards(draft, number)) for draft in own)}
     services = []
     for draft in own:
         proxy = draft.service
@@ -107,16 +115,19 @@ def _compose_services(main: Draft, pod: PodServices, trust_domain: str) -> list[
             at_ports[number] = share_port(
                 authorization, own[main] if main in others else None, [own[other] for other in others]
             )
-        if service := _compose_service(draft, authorization, at_ports):
+        if service := _compose_service(draft, authorization, at_ports, guarded):
             services.append(service)
     return services if services and services[0].draft is main else []
 
 
-def _compose_service(draft: Draft, authorization: Authorization, at_ports: dict[int, Authorization]) -> _Service | None:
-    """Return a service's chains; None without its certificate."""
+def _compose_service(
+    draft: Draft, authorization: Authorization, at_ports: dict[int, Authorization], guarded: Set[int]
+) -> _Service | None:
+    """Return a service's chains; None without its certificate. At the `guarded` ports, plugins must see all calls."""
     service, label, trust_domain = draft.service.destination, _label(draft.service), authorization.trust_domain
     ports, tunnels = inbound.compose_ports(draft, lambda number: at_ports.get(number, authorization))
     ports = [add_detection(draft, port) for port in ports]
+    ports = [require_requests(draft, port) if port.number in guarded else port for port in ports]
     leaf = draft.require(Identity(service.name, namespace=service.namespace))
     if leaf is None:
         return None
@@ -155,7 +166,7 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         idle_timeout=inbound_idle_timeout(draft, draft.settings, draft.service.proxy.envoy_extensions),
         pod_address=draft.service.address,
     )
-    undeclared = list_undeclared(draft)
+    undeclared = list_undeclared(draft) | (list_other_guarded_ports(draft) - {0})
     for number in sorted({OTHER_PORT, *_policy_ports(main), *undeclared} - chains.keys()):
         handler = msgspec.structs.replace(others, authorization=policies_for_port(main.authorization, number))
         if number in undeclared:
@@ -170,6 +181,8 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
 
 def _add_other_ports_cluster(draft: Draft) -> tuple[WeightedCluster]:
     source = inbound.POD_SOURCE if has_pod_address(draft.service) and ":" not in draft.service.address else ""
+    if 0 in list_other_guarded_ports(draft):
+        return add_dialed_ports(draft, source)
     draft.add_cluster(
         Cluster(OTHER_PORTS_CLUSTER, discovery="original-destination", has_default_limits=False, source_address=source)
     )
@@ -190,6 +203,7 @@ def _compose_plain_chains(services: Sequence[_Service]) -> dict[int, FilterChain
                 chains[port.number] = FilterChain(handler, PERMISSIVE_LISTENER, port=port.number)
     chains.pop(0, None)  # A Pod without a Service may have no port.
     guarded = {number for number in list_undeclared(main.draft) if any(list_guards(main.draft, number))}
+    guarded |= list_other_guarded_ports(main.draft) - {0}
     for number in sorted({0, *_policy_ports(main), *guarded} - chains.keys()):
         is_permissive = inbound.tls_mode(main.draft, number) == PERMISSIVE
         chains[number] = _compose_passthrough(main, number, number in guarded) if is_permissive else None

@@ -318,7 +318,8 @@ def wasm_plugin(path: str, spec: str) -> dict[str, Any]:
 def test_a_plugin_for_some_pods_makes_their_undeclared_ports_speak_http(spec: str, protocols: dict[str, str]) -> None:
     web = service("shop/web", 5000, 5001, 6379)
     web["spec"]["ports"][2]["name"] = "redis"
-    entry = compiled(web, wasm_plugin("shop/a", spec)).get("service-defaults shop/web", {})
+    remarks = ("",) if protocols else ("spec.match",) if "CLIENT" in spec else ()
+    entry = compiled(web, wasm_plugin("shop/a", spec), problems=remarks).get("service-defaults shop/web", {})
     found = {"": entry.get("Protocol"), **{port["Name"]: port["Protocol"] for port in entry.get("Ports", ())}}
     assert {name: protocol for name, protocol in found.items() if protocol == "http"} == protocols
 
@@ -334,7 +335,7 @@ def test_a_plugin_for_a_namespace_names_the_ports_whose_requests_it_may_miss(nam
 def test_a_plugin_for_a_service_is_for_the_ports_of_that_service(match: str, expected: list[str]) -> None:
     plugin = wasm_plugin("shop/a", f"targetRefs: [{{kind: Service, name: web}}], {match}")
     ((_, arguments),) = extensions(
-        compiled(service("shop/web", 80, 81), plugin)["workload-policy shop/a.shop.wasmplugin"]
+        compiled(service("shop/web", 80, 81), plugin, problems=("",))["workload-policy shop/a.shop.wasmplugin"]
     )
     assert arguments["ServicePorts"] == expected
 

@@ -275,6 +275,20 @@ async def test_requests_leave_a_chain_only_while_it_is_retired(is_shared):
     assert [response.removed for response in envoy.responses if response.kind == FILTER] == [(name,)]
 
 
+@pytest.mark.parametrize("has_plugin", [False, True])
+async def test_a_chain_is_retired_only_if_envoy_has_its_plugin(has_plugin):
+    """Otherwise each later listener would wait for that plugin."""
+    envoy = await start("http")
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "first", "Match": [{"Listener": "inbound"}]}}
+    await envoy.update(Kind="proxy-defaults", Name="global", EnvoyExtensions=[plugin])
+    (name,) = (name for name in envoy.target[FILTER] if "plugin" in name)
+    if has_plugin:
+        envoy.delta.receive(Request(FILTER, (name,)))
+        await envoy.update()
+    await envoy.update(Kind="proxy-defaults", Name="global")
+    assert any(name.encode() in chain for _, chain, _ in envoy.chains("public")) == has_plugin
+
+
 @pytest.mark.parametrize("change", ["port", "protocol"])
 @pytest.mark.parametrize("revokes", [False, True])
 async def test_after_a_new_port_or_protocol_connections_stay_for_long_while_allowed(change, revokes):

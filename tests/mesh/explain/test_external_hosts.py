@@ -39,6 +39,15 @@ def test_an_own_host_needs_no_intention_and_has_its_routes(world: World) -> None
     assert "route-refuses" in problems(world.explain("/", destination="api.example"))
 
 
+@pytest.mark.parametrize("owner", ["a", "b"])
+def test_tls_that_cannot_be_held_is_a_fault(world: World, owner: str) -> None:
+    tls = {"Mode": "simple", "SubjectAltNames": ["unsupported-tls.invalid"], "LentTo": "dependents"}
+    ports = [{"Number": 80, "Protocol": "http", "Resolution": "none"}]
+    external = {"Host": "api.example", "Owner": owner, "Ports": ports, "TLS": [tls]}
+    world.write(Kind="terminating-gateway", Name="egress", Services=[{"Name": "api", "External": external}])
+    assert problems(world.explain(destination="api.example")) == {"host-tls-unsupported"}
+
+
 def test_a_host_behind_a_gateway_is_explained_as_its_service(world: World) -> None:
     define(world, "a")
     world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "old"}])

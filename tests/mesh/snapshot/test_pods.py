@@ -90,6 +90,22 @@ async def test_a_plugin_for_a_service_runs_once_at_the_ports_of_its_program(serv
     assert count_plugins(await compose(world, *proxies)) == expected
 
 
+@pytest.mark.parametrize("config", [{"pod_address": {}}, {}])
+async def test_a_service_without_http_is_no_way_around_a_plugin_at_the_same_port(config) -> None:
+    world = World()
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ServicePorts": ["*"]}}
+    await world.write(Kind="workload-policy", Name="a", Selector={"Services": ["web"]}, EnvoyExtensions=[plugin])
+    web = await register(world, "web", 80, Config={**config, "protocol": "http"})
+    alias, db = await register(world, "alias", 80, Config=config), await register(world, "db", 90, Config=config)
+    snapshot = await compose(world, web, alias, db)
+    _, to_alias, to_db = (getattr(chain.proxy, "clusters", None) for chain in chains(snapshot)[:3])
+    assert to_db[0].cluster == "local_app_@db@default"
+    if config:
+        assert {type(chain.proxy) for chain in listener(snapshot, to_alias[0].cluster).chains} == {HttpProxy}
+    else:
+        assert to_alias == () and any("would lead around a plugin" in text for text in snapshot.problems)
+
+
 async def test_plain_calls_to_a_port_of_no_service_pass_through_a_plugin() -> None:
     world = World()
     await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)

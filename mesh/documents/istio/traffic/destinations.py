@@ -8,7 +8,7 @@ from mesh.documents.document import Document, Fields, reporting_refusal
 from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.added_labels import read_own_labels
-from mesh.documents.istio.origination import inherit_tls, originate_tls, strengthen_tls
+from mesh.documents.istio.origination import TlsScope, inherit_tls, lend_along_routes, originate_tls, strengthen_tls
 from mesh.documents.istio.traffic.hosts import Host, describe_host, read_exports, select_callers
 from mesh.documents.istio.traffic.policies import Policy
 from mesh.entries.external_hosts import covers
@@ -66,10 +66,12 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
 
 def add_common_rules(draft: Draft) -> None:
     """Add the TLS that hosts get from the rules of other namespaces: their ServiceEntry's first, then the mesh's."""
+    lend_along_routes(draft)
     inherit_tls(draft)
     for add_rule in draft.external.common_rules:
         with reporting_refusal():
             add_rule()
+    lend_along_routes(draft)
 
 
 def _add_common_tls(document: Document, draft: Draft, service: str, rule: _Rule) -> None:
@@ -200,8 +202,9 @@ def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: 
             tls = Fields({}, item.fields.path_of("tls"), document)
         if tls is None:
             continue
+        scope = TlsScope(number, subset, rule.callers.namespaces if rule.callers is not None else None)
         if rule.callers is None or not rule.callers.labels:
-            originate_tls(document, draft, host.service, tls, number, subset)
+            originate_tls(document, draft, host.service, tls, scope)
         elif tls.peek("mode") in (None, "DISABLE"):
             document.note(tls.path, "has no effect: lictor cannot turn TLS off for some callers only")
             continue
@@ -210,7 +213,7 @@ def _add_tls(document: Document, draft: Draft, host: Host, rule: _Rule, subset: 
             document.note(tls.path, f"has no effect {until}; then it applies to all callers")
             continue
         else:
-            strengthen_tls(document, draft, host.service, tls, number, subset, earlier)
+            strengthen_tls(document, draft, host.service, tls, scope, earlier)
         tls.report_unread()
 
 

@@ -1,6 +1,6 @@
 """Translates a VirtualService, whose routes are for the sidecars of the mesh, for gateways, or for both."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -149,12 +149,21 @@ def _add_mesh_routes(
         if numbers:
             by_number = {number: _routes_at(document, draft, http, number, exports) for number in numbers}
             _add_http_routes(document, draft, host, by_number, has_gateways)
+            if draft.external.has(host.service) and exports != [document.reference.namespace]:
+                _record_routed_ports(document, draft, host.service, by_number)
         applied = add_connection_routes(document, draft, host, connections, exports, set(numbers))
         for path in (*(used if numbers else ()), *(route.fields.path for route in applied)):
             unused.pop(path, None)
     for path in unused if hosts else ():
         known = "" if any(host.ports for host in hosts) else "; outside Kubernetes only the default port is known"
         document.note(path, f"has no effect in the mesh: no host has such a port with this protocol{known}")
+
+
+def _record_routed_ports(document: Document, draft: Draft, service: str, routes: Mapping[int, Sequence[Route]]) -> None:
+    """Remember to which of its own ports the routes of an external host lead, for `lend_along_routes`."""
+    for number, at_port in routes.items():
+        ports = [backend.port for route in at_port for backend in route.backends if backend.service == service]
+        draft.external.routed_ports[service, number] = document, ports
 
 
 def _http_ports(

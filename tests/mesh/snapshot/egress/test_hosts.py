@@ -121,6 +121,28 @@ async def test_in_place_of_istio_all_pods_use_another_namespaces_tls(world: Worl
     assert called(snapshot, "*").name == PASSTHROUGH_HTTP_CLUSTER
 
 
+@pytest.mark.parametrize("exports", ["[.]", "[., prod]"])
+async def test_tls_is_lent_only_where_its_rule_is_exported(world: World, exports: str) -> None:
+    await world.write(Kind="mesh")
+    rule = tls_rule().replace("host:", f"exportTo: {exports}, host:")
+    await world.write_documents(ORIGINATED + rule, ReplacingIstio())
+    assert bool(outside_chains(await pod(world, "prod"))) == ("prod" in exports)
+    assert not outside_chains(await pod(world, "other")) and called(await pod(world, "team")).tls
+
+
+async def test_tls_is_lent_for_a_port_whose_route_leads_to_one_with_tls(world: World) -> None:
+    await world.write(Kind="mesh")
+    entry = api("team", "resolution: DNS", f"{HTTP}, {{number: 443, name: https, protocol: HTTPS}}")
+    route = "{match: [{port: 80}], route: [{destination: {host: api.example, port: {number: 443}}}]}"
+    policy = "{portLevelSettings: [{port: {number: 443}, tls: {mode: SIMPLE}}]}"
+    documents = document("VirtualService", "team", f"hosts: [api.example], http: [{route}]")
+    documents += document("DestinationRule", "team", f"host: api.example, trafficPolicy: {policy}")
+    await world.write_documents(entry + documents, ReplacingIstio())
+    snapshot = await pod(world, "prod")
+    assert (called(snapshot).port, called(snapshot).tls.server_name) == (443, "api.example")
+    assert list(outside_chains(snapshot)) == [(80,)]
+
+
 async def test_lent_tls_takes_no_address_of_a_service(world: World) -> None:
     await world.write(Kind="mesh")
     await list_service(world, "db", "10.96.0.1", "5432")

@@ -233,14 +233,20 @@ async def test_lent_tls_leaves_the_other_calls_to_its_port_alone(stand: Stand, m
     for version, delay in (("1.0", 0), ("1.1", 1.5)):
         request = f"GET / HTTP/{version}\r\nHost: impostor.example\r\n\r\n".encode()
         assert b" 503 " in send(plain.port, request, delay), "no request leaves in plain text"
+    unusual = "GET /?q=café HTTP/1.1\r\nHost: impostor.example\r\n\r\n".encode()
+    assert send(plain.port, unusual, 0).split()[1] in (b"400", b"503")
+    hello = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), hello, server_hostname="other.example").do_handshake()
+    handshake = hello.read()
     with (
         socket.create_server(("127.0.0.5", plain.port)) as other,
         socket.create_connection(other.getsockname(), 20, (CALLER, 0)) as connection,
     ):
-        connection.sendall(b"\x10\x00 no request")
+        connection.sendall(handshake)
         other.settimeout(20)
         with other.accept()[0] as accepted:
-            assert accepted.recv(100) == b"\x10\x00 no request"
+            assert accepted.recv(len(handshake), socket.MSG_WAITALL) == handshake
             accepted.sendall(b"last words")
         assert connection.recv(100) == b"last words"
     assert not stand.plane.refused

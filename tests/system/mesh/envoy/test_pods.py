@@ -195,6 +195,22 @@ async def test_only_a_plugin_for_many_services_lets_tls_pass_at_an_undeclared_po
         assert connection.recv(1000).startswith(b"web\n") == expected
 
 
+@pytest.mark.parametrize("has_match", [False, True])
+async def test_a_plugin_for_a_pod_sees_the_requests_to_ports_of_no_service(stand, has_match):
+    script = 'function envoy_on_response(response) response:headers():add("x-plugin", "seen") end'
+    other = stand.apps["other"] = Program()
+    other.responses["/"] = 200, None
+    match = [{"Ports": [other.port]}] if has_match else None
+    plugins = [{"Name": "lictor/plugin", "Arguments": {"Lua": script, "ReadsOtherPorts": True, "Match": match}}]
+    await stand.write(Kind="workload-policy", Name="pod", EnvoyExtensions=plugins)
+    port = await stand.add("web", TcpApp("web"), Config={"pod_address": {}})
+    context = await make_context(stand, ssl.PROTOCOL_TLS_CLIENT)
+    data = b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
+    response = await stand.until(lambda: exchange(context, port, str(other.port), data), bool)
+    assert b"x-plugin: seen" in response.lower() and b"secret" in response
+    assert exchange(context, port, "web") == b"web\n"
+
+
 async def test_the_tables_lead_each_of_many_addresses_to_the_chain_of_its_service(stand):
     """The listener is reached at every address of the loopback network, and each chain leads to another program."""
     await stand.add("client")
