@@ -373,6 +373,8 @@ class FilterChain(Part, frozen=True):
     """Those of the addresses of its `pods`."""
     relayed_names: tuple[str, ...] = ()
     """At a mesh gateway, the server names that it relays. For TCP: those whose relayed connections may stay."""
+    leads_to_plugins: bool = False
+    """Whether it leads to an internal listener in which plugins must see every request."""
 
 
 class Listener(Part, frozen=True):

@@ -204,6 +204,8 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
             normalization=proxy.normalization,
             token_keys=list_token_keys((*providers, *table.providers)),
         )
+    if chain.leads_to_plugins:
+        guards.append("plugins")
     if isinstance(proxy, UdpTunnel):
         guards.append(f"failing {proxy.is_failing}")
     elif not (proxy.clusters or proxy.by_server_name):
@@ -229,6 +231,8 @@ def _table_of(proxy: HttpProxy, tables: Mapping[str, RouteTable]) -> RouteTable:
 def _restricts(chain: FilterChain, other: TcpProxy | HttpProxy | UdpTunnel, tables: Mapping[str, RouteTable]) -> bool:
     """Return whether a chain may refuse a connection that a proxy for TCP has admitted."""
     assert isinstance(other, TcpProxy)
+    if chain.leads_to_plugins:
+        return True
     proxy = chain.proxy
     later = _table_of(proxy, tables).authorization if isinstance(proxy, HttpProxy) else proxy.authorization
     return later is not None and may_revoke(other.authorization or _OPEN, False, later, isinstance(proxy, HttpProxy))
@@ -238,6 +242,8 @@ def _restricts_plain(chain: FilterChain, tables: Mapping[str, RouteTable]) -> bo
     proxy = chain.proxy
     if chain.tls is not None:
         return False
+    if chain.leads_to_plugins:
+        return True
     if isinstance(proxy, HttpProxy):
         return may_revoke(_OPEN, False, _table_of(proxy, tables).authorization or _OPEN, True)
     return proxy.authorization is not None or not (isinstance(proxy, TcpProxy) and proxy.clusters)

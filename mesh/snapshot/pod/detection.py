@@ -89,11 +89,24 @@ def add_container_port(draft: Draft, number: int) -> tuple[WeightedCluster]:
     return _add_listener(draft, local)
 
 
-def close_ways_around_plugins(main: Draft) -> None:
-    """Let the internal listeners of a Pod pass no connection on unread that a plugin of any of its services guards."""
-    drafts = main, *main.further
+def close_ways_around_plugins(main: Draft, chains: Sequence[FilterChain]) -> list[FilterChain]:
+    """Let the internal listeners of a Pod pass no connection on unread that a plugin of any of its services guards.
+
+    Returns the `chains` of its public listener with a mark on those that lead there, so that earlier connections end.
+    """
+    drafts, guarded = (main, *main.further), set[str]()
     for draft in drafts:
-        draft.listeners[:] = [_guard_listener(draft, item, drafts) for item in draft.listeners]
+        for position, listener in enumerate(draft.listeners):
+            if (changed := _guard_listener(draft, listener, drafts)) is not listener:
+                draft.listeners[position] = changed
+                guarded.add(listener.name)
+
+    def mark(chain: FilterChain) -> FilterChain:
+        shares = chain.proxy.clusters if isinstance(chain.proxy, TcpProxy) else ()
+        is_guarded = any(share.cluster in guarded for share in shares)
+        return msgspec.structs.replace(chain, leads_to_plugins=True) if is_guarded else chain
+
+    return list(map(mark, chains))
 
 
 def _guard_listener(draft: Draft, listener: Listener, services: Sequence[Draft]) -> Listener:

@@ -66,8 +66,8 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     secure = [*default.chains, *_by_server_name([service for service in services if service.draft.inbound_suffix])]
     secure += _compose_address_chains(services)
     plain = _compose_plain_chains(services)
-    close_ways_around_plugins(draft)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
+    chains = close_ways_around_plugins(draft, chains)
     listener = inbound.compose_listener(draft, chains, any(plain.values()))
     tls_ports = {listener.port}.union(*(_port_numbers(service.draft) for service in _dialed_directly(services)))
     draft.listeners.insert(0, msgspec.structs.replace(listener, tls_ports=tuple(sorted(tls_ports))))

@@ -275,6 +275,18 @@ async def test_requests_leave_a_chain_only_while_it_is_retired(is_shared):
     assert [response.removed for response in envoy.responses if response.kind == FILTER] == [(name,)]
 
 
+@pytest.mark.parametrize("match", [None, [{"Ports": [5000]}]])
+async def test_a_plugin_for_a_pods_other_ports_ends_the_connections_that_would_pass_it(match):
+    envoy = await start(proxy={"Config": {"pod_address": {}}})
+    envoy.proxy = replace(envoy.proxy, address="10.1.0.5")
+    envoy.pod = PodServices(ScopedID(envoy.proxy.id, ""), envoy.proxy)
+    await envoy.update()
+    (before,) = (chain for chain in envoy.chains("public") if b"other-ports" in chain[1])
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ReadsOtherPorts": True, "Match": match}}
+    await envoy.update(Kind="workload-policy", Name="pod", EnvoyExtensions=[plugin])
+    assert before not in envoy.chains("public")
+
+
 @pytest.mark.parametrize("has_plugin", [False, True])
 async def test_a_chain_is_retired_only_if_envoy_has_its_plugin(has_plugin):
     """Otherwise each later listener would wait for that plugin."""
