@@ -555,12 +555,12 @@ def detection(target: str) -> str:
 
 
 def is_detection(name: str) -> bool:
-    return name.startswith(detection(LOCAL_CLUSTER)) or is_outbound_detection(name)
+    """Return whether a name is from `detection`, with or without an owner."""
+    return name.rpartition("~")[2].startswith((detection(LOCAL_CLUSTER), detection(_DESTINATIONS)))
 
 
 def is_outbound_detection(name: str) -> bool:
-    """Return whether a name is that of the `detection` for a table of destinations, with or without an owner."""
-    return name.rpartition("~")[2].startswith(detection(_DESTINATIONS))
+    return name.startswith(detection(_DESTINATIONS))
 
 
 def inner_tls_cluster(digest: str) -> str:

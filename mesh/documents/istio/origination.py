@@ -209,7 +209,7 @@ def lend_along_routes(draft: Draft) -> None:
     for (service, number), (document, routed) in draft.external.routed_ports.items():
         external = draft.external.by_service[service]
         ports = {port.number: port for port in external.ports or ()}
-        if ports[number].tls_port or find_tls(external, ports[number]).mode != "none":
+        if number not in ports or ports[number].tls_port or find_tls(external, ports[number]).mode != "none":
             continue
         by_name = {port_name(item): port for item, port in ports.items()} | {"": next(iter(ports.values()))}
         targets = (by_name[name] for name in routed if name in by_name)

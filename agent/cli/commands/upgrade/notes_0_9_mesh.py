@@ -350,7 +350,7 @@ NOTES = (
         restricts=True,
     ),
     Note(
-        "No request to an undeclared port gets past a plugin for HTTP",
+        "Where a plugin for HTTP runs at an undeclared port, callers cannot avoid it",
         "Give the ports of these plugins' Services that carry no HTTP the appProtocol tcp. A plugin for one Service "
         "that should also guard the other ports of its Pods needs a selector before it is written again.",
         _find_plugins,
