@@ -273,11 +273,19 @@ class EgressChains:
         own_numbers = {number for number, port in self._ports.items() if port.hosts or port.fallback is not None}
         lent_numbers = {call.port.number for call in lent} - own_numbers
         spared = {number: self._list_spared(self._port(number)) for number in own_numbers | lent_numbers}
+        # At the other ports, the calls to Services do not reach the table.
+        lent = [call for call in lent if call.port.number not in own_numbers or not self._names_service(call)]
         self._open_hosts(lent, mesh_ports)
         for number, addresses in sorted(spared.items()):
             claims = self._port(number)
             claims.passes_tls = number in lent_numbers
             claims.take_addresses(passthrough_chain(self._draft), addresses)
+
+    def _names_service(self, call: ExternalCall) -> bool:
+        """Return whether the requests to a Service without proxies could be taken for those to an external host."""
+        patterns = _list_names(call.host, call.port)
+        services = list_services_with_port(self._draft, call.port.number, only_opaque=False)
+        return any(covers(pattern, host) for item in services for host in item.hosts for pattern in patterns)
 
     def _list_spared(self, claims: _Port) -> list[str]:
         """Return the addresses of the Services without proxies that stay reachable when hosts take a whole port.
@@ -291,7 +299,7 @@ class EgressChains:
         return [
             item.address
             for item in list_services_with_port(self._draft, claims.number, only_opaque)
-            if not item.is_among(claims.encrypted)
+            if claims.encrypted.isdisjoint(item.hosts)
             and not any(ipaddress.ip_address(item.address) in network for network in claims.networks)
         ]
 

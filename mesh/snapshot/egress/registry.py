@@ -23,11 +23,11 @@ class Listed(NamedTuple):
     ports: tuple[str, ...]
     opaque_ports: tuple[str, ...]
 
-    def is_among(self, hosts: Set[str]) -> bool:
-        """Return whether some host names and addresses include one that leads to this address."""
-        qualified = f"{self.name}.{self.namespace}"
-        names = self.name, qualified, f"{qualified}.svc", naming.kubernetes_host(self.name, self.namespace)
-        return self.address in hosts or not hosts.isdisjoint(names)
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The address, and the names that lead to it."""
+        qualified, full = f"{self.name}.{self.namespace}", naming.kubernetes_host(self.name, self.namespace)
+        return self.address, self.name, qualified, f"{qualified}.svc", full
 
 
 class Registry(Dependency[tuple[Listed, ...]], frozen=True):

@@ -153,6 +153,15 @@ async def test_lent_tls_takes_no_address_of_a_service(world: World) -> None:
     assert list(chains) == [(5432, "10.96.0.0/16")] and PASSTHROUGH_CLUSTER not in chains.values()
 
 
+async def test_lent_tls_takes_no_name_of_a_service_beside_an_own_host(world: World) -> None:
+    await world.write(Kind="mesh")
+    await list_service(world, "web", "10.96.0.1", "80")
+    lent = (ORIGINATED + tls_rule()).replace("api.example", "web.old")
+    await world.write_documents(lent + api("prod"), ReplacingIstio())
+    hosts = table(await pod(world, "prod"), "destinations:80").hosts
+    assert [host.domains[0] for host in hosts] == ["api.example", "*"]
+
+
 async def test_a_namespaces_own_entry_frees_it_from_lent_tls(world: World) -> None:
     await world.write(Kind="mesh")
     await world.write_documents(ORIGINATED + tls_rule() + api("prod", "resolution: DNS"), ReplacingIstio())
