@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from kubernetes_controller.client.objects import EndpointHints, Pod, Service, ServicePort
 from kubernetes_controller.pods.annotations import PodSettings
-from kubernetes_controller.services.port_protocols import is_undeclared, list_likely_http
+from kubernetes_controller.services.port_protocols import declares_no_http, is_undeclared, list_likely_http
 from mesh.services.ports import MAX_PORTS
 from mesh.services.service_steering import NO_STEERING, InstanceSteering
 
@@ -67,6 +67,8 @@ class Membership(NamedTuple):
     undeclared: tuple[int, ...] = ()
     """The Pod's ports that declare no protocol, but are likely to speak HTTP."""
     steering: InstanceSteering = NO_STEERING
+    non_http: tuple[int, ...] = ()
+    """The Pod's ports for which its Service declares another protocol than HTTP."""
 
     @property
     def key(self) -> ServiceKey:
@@ -132,11 +134,12 @@ def choose_memberships(
         is_own = is_first and keeps_default_port and (name in (settings.service, account) or is_granted(name))
         ports = _ports(pod, settings, selection, is_first, is_own)
         is_ready = selection.is_ready and bool(ports or not service.spec.ports)
-        targets = ((port, _target(port, pod, selection)) for port in service.spec.ports)
+        targets = [(port, _target(port, pod, selection)) for port in service.spec.ports]
         undeclared = tuple(number for port, number in targets if is_undeclared(service, port, number, opaque, pod))
+        non_http = tuple(number for port, number in targets if declares_no_http(service, port, opaque, pod))
         membership = Membership(name, ports, service.metadata.name, service.spec.cluster_ip, is_ready, selection.zone)
         steering = compose_steering(service, selection.hints, pod)
-        memberships.append(membership._replace(undeclared=undeclared, steering=steering))
+        memberships.append(membership._replace(undeclared=undeclared, steering=steering, non_http=non_http))
     if settings.service and not memberships:
         return [without_service(pod, settings, settings.service)]
     return memberships

@@ -87,6 +87,11 @@ def _list_probed(pod: Pod) -> Iterator[int]:
         yield from (port for port in ports if isinstance(port, int))
 
 
+def declares_no_http(service: Service, port: ServicePort, inherited: str, pod: Pod) -> bool:
+    """Return whether a port declares another protocol than HTTP."""
+    return port.protocol != "TCP" or port_protocol(port) == "tcp" or is_opaque(service, port, inherited, [pod])
+
+
 def is_undeclared(service: Service, port: ServicePort, number: int, inherited: str, pod: Pod) -> bool:
     """Return whether a port that leads to a Pod's `number` declares no protocol, but is likely to speak HTTP."""
     is_likely = _suggests_http(port.name, port.port, number) or number in list_likely_http(pod, inherited)

@@ -137,6 +137,8 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
                 pod_addresses.OPEN_PORTS: _decode_list(pod, OPEN_PORTS, int),
                 pod_addresses.UNDECLARED_PORTS: list(membership.undeclared) if DEFAULTS in pod.metadata.labels else [],
             }
+            if membership.non_http:
+                proxy["Config"][pod_addresses.POD_ADDRESS][pod_addresses.NON_HTTP_PORTS] = list(membership.non_http)
         elif membership.is_direct and membership.has_addresses:
             proxy["TransparentProxy"] = {"DialedDirectly": True}  # Callers look up this Pod's own address.
     if membership.has_addresses and membership.cluster_ip not in ("", "None"):

@@ -47,7 +47,7 @@ UNCHANGED_HTTP = pack(
 def make_internal(message: Message, listener: Listener) -> None:
     """Make a listener take the connections of the cluster with its name, and look at their first bytes.
 
-    An outbound one waits for them without a time limit, as it would take a late handshake for HTTP.
+    One that tells TLS from HTTP waits for them without a time limit, as it would take a late handshake for HTTP.
     """
     for field in ("address", "socket_options", "listener_filters"):
         message.ClearField(field)
@@ -55,13 +55,14 @@ def make_internal(message: Message, listener: Listener) -> None:
     filters = {}
     if listener.direction == "outbound":
         filters["original_dst"] = original_dst_pb2.OriginalDst()
-    if any(chain.plain_only for chain in listener.chains):
+    finds_tls = any(chain.plain_only for chain in listener.chains)
+    if finds_tls:
         filters["tls_inspector"] = tls_inspector_pb2.TlsInspector()
     if any(chain.protocols for chain in listener.chains):
         filters["http_inspector"] = http_inspector_pb2.HttpInspector()
     for name, config in filters.items():
         message.listener_filters.add(**named_config(f"envoy.filters.listener.{name}", config))
-    message.listener_filters_timeout.CopyFrom(duration(0 if listener.direction == "outbound" else TIMEOUT))
+    message.listener_filters_timeout.CopyFrom(duration(0 if finds_tls else TIMEOUT))
     message.continue_on_listener_filters_timeout = True
     change_http_managers(message, _leave_unchanged)
 

@@ -8,11 +8,13 @@ from mesh.services.labels import MAIN_SERVICE
 from model.structs.catalog import NodeService
 
 POD_ADDRESS = "pod_address"
-"""The setting of the proxies that take such calls. It has two lists of ports."""
+"""The setting of the proxies that take such calls. It has lists of ports."""
 OPEN_PORTS = "open_ports"
 """Those that bypass the proxy, and are called without TLS."""
 UNDECLARED_PORTS = "undeclared_ports"
 """Those at which the proxy recognizes HTTP."""
+NON_HTTP_PORTS = "non_http_ports"
+"""Those for which a Service declares another protocol than HTTP."""
 ANY_PORT = "any-port.invalid"
 """The server name of the chain for all numbers that have none of their own."""
 

@@ -2,7 +2,7 @@
 
 from mesh.chains import L7_PROTOCOLS
 from mesh.services.central_defaults import DECLARED_PROTOCOLS, PORT_PROTOCOLS
-from mesh.services.pod_addresses import UNDECLARED_PORTS, has_pod_address, list_ports
+from mesh.services.pod_addresses import NON_HTTP_PORTS, UNDECLARED_PORTS, has_pod_address, list_ports
 from mesh.snapshot.draft import Draft
 
 
@@ -22,14 +22,28 @@ def has_explicit_protocol(draft: Draft, port: str) -> bool:
 
 def list_request_ports(draft: Draft) -> list[int]:
     """Return the ports of a sidecar's service that speak HTTP, or at which its proxy recognizes HTTP."""
-    proxy, undeclared = draft.service.proxy, list_undeclared(draft)
-    ports = {"": proxy.local_service_port, **{item.name.lower(): item.port for item in proxy.local_service_ports or ()}}
+    undeclared = list_undeclared(draft)
     return [
         number
-        for name, number in ports.items()
+        for name, number in _name_ports(draft).items()
         if _find_protocol(draft, name) in L7_PROTOCOLS
         or (number in undeclared and not has_explicit_protocol(draft, name))
     ]
+
+
+def list_possible_request_ports(draft: Draft) -> list[int]:
+    """Return the ports of a Pod's service for which neither its Service nor an entry sets a protocol."""
+    if not has_pod_address(draft.service):
+        return []
+    non_http, ports = list_ports(draft.service, NON_HTTP_PORTS), _name_ports(draft)
+    return [
+        number for name, number in ports.items() if number not in non_http and not has_explicit_protocol(draft, name)
+    ]
+
+
+def _name_ports(draft: Draft) -> dict[str, int]:
+    proxy = draft.service.proxy
+    return {"": proxy.local_service_port, **{item.name.lower(): item.port for item in proxy.local_service_ports or ()}}
 
 
 def _find_protocol(draft: Draft, port: str) -> str:

@@ -63,7 +63,8 @@ def strengthen_tls(
     is_unverified = tls.peek("mode") == "SIMPLE" and tls.peek("insecureSkipVerify") is True
     wanted = TLS_STRENGTHS["insecure" if is_unverified else "simple"]
     if weaker := [key for key, strength in strengths.items() if strength < wanted]:
-        document.note(tls.path, "applies to all callers: lictor cannot limit TLS to some")
+        callers = "all callers" if earlier.all_namespaces or not earlier.owner else f"all callers in {earlier.owner}"
+        document.note(tls.path, f"applies to {callers}: lictor cannot limit TLS to some")
         setting = msgspec.structs.replace(_read_setting(document, earlier, tls), export_to=namespaces)
         settings = (msgspec.structs.replace(setting, port=number, subset=name) for number, name in weaker)
         _add(document, draft, service, *settings)

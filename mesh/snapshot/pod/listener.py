@@ -34,7 +34,7 @@ from mesh.snapshot.pod.detection import (
     require_requests,
 )
 from mesh.snapshot.pod.intentions import inherit, share_port
-from mesh.snapshot.request_ports import list_request_ports, list_undeclared
+from mesh.snapshot.request_ports import list_possible_request_ports, list_request_ports, list_undeclared
 from mesh.snapshot.unapplied_extensions import list_guards, list_other_guarded_ports
 from model.budget import charge
 from model.structs.catalog import NodeService
@@ -100,8 +100,7 @@ def _compose_services(main: Draft, pod: PodServices, trust_domain: str) -> list[
     for draft in own:
         for number in _port_numbers(draft):
             by_port.setdefault(number, []).append(draft)
-    with_requests = {number for draft in own for number in list_request_ports(draft)} - {0}
-    guarded = {number for number in with_requests if any(any(list_guards(draft, number)) for draft in own)}
+    guarded = _list_guarded_ports(list(own))
     services = []
     for draft in own:
         proxy = draft.service
@@ -118,6 +117,16 @@ def _compose_services(main: Draft, pod: PodServices, trust_domain: str) -> list[
         if service := _compose_service(draft, authorization, at_ports, guarded):
             services.append(service)
     return services if services and services[0].draft is main else []
+
+
+def _list_guarded_ports(services: Sequence[Draft]) -> set[int]:
+    """Return the ports of a Pod's services at which a plugin must see every call; the main service is the first."""
+    numbers = {number for draft in services for number in list_request_ports(draft)}
+    if wanted := list_other_guarded_ports(services[0]):
+        # A service lacks its protocol for a while when its Service is new, and while it drains after a deletion.
+        possible = (number for draft in services for number in list_possible_request_ports(draft))
+        numbers.update(number for number in possible if 0 in wanted or number in wanted)
+    return {number for number in numbers - {0} if any(any(list_guards(draft, number)) for draft in services)}
 
 
 def _compose_service(

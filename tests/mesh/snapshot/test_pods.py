@@ -106,6 +106,15 @@ async def test_a_service_without_http_is_no_way_around_a_plugin_at_the_same_port
         assert to_alias == () and any("would lead around a plugin" in text for text in snapshot.problems)
 
 
+@pytest.mark.parametrize(("non_http", "is_read"), [([], True), ([8080], False)])
+async def test_a_service_that_lacks_its_protocol_is_no_way_around_its_pods_plugin(non_http, is_read) -> None:
+    world = World()
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ReadsOtherPorts": True}}
+    await world.write(Kind="workload-policy", Name="a", EnvoyExtensions=[plugin])
+    web = await register(world, "web", Config={"pod_address": {"non_http_ports": non_http}})
+    assert chains(await compose(world, web))[0].leads_to_plugins == is_read
+
+
 async def test_plain_calls_to_a_port_of_no_service_pass_through_a_plugin() -> None:
     world = World()
     await world.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)

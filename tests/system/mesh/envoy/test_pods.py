@@ -191,6 +191,7 @@ async def test_only_a_plugin_for_many_services_lets_tls_pass_at_an_undeclared_po
         context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
     await stand.until(lambda: exchange(context, port, "web", b"?\r\n\r\n"), lambda response: b" 400 " in response)
     with context.wrap_socket(socket.create_connection((HOST, port), 60), server_hostname="web") as connection:
+        time.sleep(3 * detection.TIMEOUT)
         connection.sendall(hello.read())
         assert connection.recv(1000).startswith(b"web\n") == expected
 
@@ -200,10 +201,11 @@ async def test_a_plugin_for_a_pod_sees_the_requests_to_ports_of_no_service(stand
     script = 'function envoy_on_response(response) response:headers():add("x-plugin", "seen") end'
     other = stand.apps["other"] = Program()
     other.responses["/"] = 200, None
+    web = TcpApp("web")
     match = [{"Ports": [other.port]}] if has_match else None
     plugins = [{"Name": "lictor/plugin", "Arguments": {"Lua": script, "ReadsOtherPorts": True, "Match": match}}]
     await stand.write(Kind="workload-policy", Name="pod", EnvoyExtensions=plugins)
-    port = await stand.add("web", TcpApp("web"), Config={"pod_address": {}})
+    port = await stand.add("web", web, Config={"pod_address": {"non_http_ports": [web.port]}})
     context = await make_context(stand, ssl.PROTOCOL_TLS_CLIENT)
     data = b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
     response = await stand.until(lambda: exchange(context, port, str(other.port), data), bool)
