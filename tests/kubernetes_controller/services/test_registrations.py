@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kubernetes_controller.annotation_names import PREFIX, STATUS
+from kubernetes_controller.annotation_names import OPEN_PORTS, PREFIX, STATUS, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import (
     Conditions,
     Endpoint,
@@ -58,11 +58,13 @@ def made(
     ports: Sequence[dict[str, Any]] = (),
     labels: dict[str, str] | None = None,
     cluster_ip: str = "10.96.1.1",
+    marks: dict[str, str] | None = None,
     **annotations: str,
 ) -> Registrations:
     """The registrations for a Service `web` with one Pod.
 
     Annotations are the Pod's, or the Service's if `kind` is given; `ports` are additional ports of the Service.
+    `marks` are the annotations that the injection has added.
     """
     notes = {PREFIX + name.replace("_", "-"): value for name, value in annotations.items()}
     pod = msgspec.convert(
@@ -72,7 +74,7 @@ def made(
                 "namespace": "shop",
                 "uid": "u1",
                 "labels": labels or {},
-                "annotations": {} if kind else {STATUS: "injected", **notes},
+                "annotations": {} if kind else {STATUS: "injected", **(marks or {}), **notes},
             },
             "spec": {
                 "nodeName": "n1",
@@ -355,3 +357,10 @@ def test_a_new_transparent_pod_is_called_at_its_address_in_the_family_of_its_ser
     service = Service(Metadata("web"), ServiceSpec(cluster_ip=cluster_ip, ports=[ServicePort("", 80, 80)]))
     _, proxy = register(pod, SelectingService(service, True, "")).values()
     assert proxy["Service"]["Proxy"]["LocalServiceAddress"] == expected
+
+
+def test_a_proxy_learns_which_ports_declare_another_protocol_than_http() -> None:
+    ports = [{"name": "redis", "port": 6379}, {"name": "other", "port": 5000}]
+    registrations = made(ports=ports, marks={TRANSPARENT_STATUS: "enabled", OPEN_PORTS: "[]"})
+    (config,) = (body["Service"]["Proxy"]["Config"] for body in registrations.values() if "Proxy" in body["Service"])
+    assert config["pod_address"]["non_http_ports"] == [6379]

@@ -1,5 +1,6 @@
 """A Pod's Envoy makes the kubelet's requests, takes calls at every port, and recognizes HTTP."""
 
+import asyncio
 import contextlib
 import http.client
 import socket
@@ -191,7 +192,7 @@ async def test_only_a_plugin_for_many_services_lets_tls_pass_at_an_undeclared_po
         context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
     await stand.until(lambda: exchange(context, port, "web", b"?\r\n\r\n"), lambda response: b" 400 " in response)
     with context.wrap_socket(socket.create_connection((HOST, port), 60), server_hostname="web") as connection:
-        time.sleep(3 * detection.TIMEOUT)
+        await asyncio.sleep(3 * detection.TIMEOUT)
         connection.sendall(hello.read())
         assert connection.recv(1000).startswith(b"web\n") == expected
 
