@@ -555,8 +555,12 @@ def detection(target: str) -> str:
 
 
 def is_detection(name: str) -> bool:
-    """Return whether a name is from `detection`, with or without an owner."""
-    return name.rpartition("~")[2].startswith((detection(LOCAL_CLUSTER), detection(_DESTINATIONS)))
+    return name.startswith((detection(LOCAL_CLUSTER), detection(_DESTINATIONS)))
+
+
+def is_owned_detection(name: str) -> bool:
+    """Like `is_detection`, for a name that may be from `owned_name`."""
+    return is_detection(name) or is_detection(name.partition("~")[2])
 
 
 def is_outbound_detection(name: str) -> bool:
@@ -585,7 +589,13 @@ PREPARED_QUERY = "prepared_query"
 _DETECTION = "detection_"
 _DESTINATIONS = "destinations:"
 _EXPOSED_PATH = "exposed_path"
-_OWN_PREFIXES = (PUBLIC_LISTENER, OUTBOUND_LISTENER, _EXPOSED_PATH, detection(LOCAL_CLUSTER))
+_OWN_PREFIXES = (
+    PUBLIC_LISTENER,
+    OUTBOUND_LISTENER,
+    _EXPOSED_PATH,
+    detection(LOCAL_CLUSTER),
+    detection(_DESTINATIONS.rstrip(":")),
+)
 """The beginnings by which a proxy's own listeners and route tables are recognized."""
 _UPSTREAM_MARK = "upstream~"
 """Precedes the label of an upstream whose name could be taken for one of those."""

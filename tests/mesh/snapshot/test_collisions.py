@@ -1,5 +1,7 @@
 """Which of two colliding parts stays, and what the proxy reports about the other."""
 
+import pytest
+
 from mesh.naming import is_detection
 from tests.mesh.snapshot.world import TAIL, World, table
 
@@ -47,11 +49,13 @@ async def test_a_host_in_two_spellings_leads_to_one_service():
     assert snapshot.problems[0] == "the host shop.example leads to api, and not to web"
 
 
-async def test_an_upstream_is_not_taken_for_an_internal_listener():
-    world, upstreams = World(), [{"DestinationName": "detection_api", "LocalBindPort": 9000}]
+@pytest.mark.parametrize("name", ["detection_api", "detection_local_app", "detection_destinations"])
+async def test_an_upstream_is_not_taken_for_an_internal_listener(name):
+    world, upstreams = World(), [{"DestinationName": name, "LocalBindPort": 9000}]
     snapshot = await world.compose(await world.sidecar("web", Upstreams=upstreams))
     assert len(snapshot.listeners) == 2
-    assert not any(is_detection(part.name) for part in (*snapshot.listeners, *snapshot.clusters))
+    assert not any(is_detection(part.name) for part in snapshot.listeners)
+    assert name != "detection_api" or not any(is_detection(part.name) for part in snapshot.clusters)
 
 
 async def test_a_service_does_not_replace_the_intentions_for_a_subset_of_another():
