@@ -185,10 +185,10 @@ def _network_filters(chain: FilterChain, telemetry: Telemetry) -> Iterable[dict[
         return
     if proxy.sends_port:
         yield pod_addresses.sending_filter()
-    is_relayed = any(share.cluster == naming.detection(naming.DIALED_PORTS_CLUSTER) for share in proxy.clusters)
+    passes_listener = any(share.cluster == naming.detection(naming.DIALED_PORTS_CLUSTER) for share in proxy.clusters)
     if proxy.pod_address:
-        yield pod_addresses.receiving_filter(proxy.pod_address, is_relayed)
-    elif is_relayed:
+        yield pod_addresses.receiving_filter(proxy.pod_address, passes_listener)
+    elif passes_listener:
         yield pod_addresses.dialed_address_filter()
     if proxy.by_server_name:
         yield named_config("envoy.filters.network.sni_cluster", sni_cluster_pb2.SniCluster())

@@ -17,13 +17,13 @@ def sending_filter() -> dict[str, Any]:
     return _set_state("envoy.network.upstream_server_name", "%DOWNSTREAM_LOCAL_PORT%")
 
 
-def receiving_filter(address: str, is_relayed: bool) -> dict[str, Any]:
+def receiving_filter(address: str, passes_listener: bool) -> dict[str, Any]:
     """Return the filter that leads a connection to the requested port at an IP address.
 
-    `is_relayed`: whether the connection passes an internal listener on its way.
+    `passes_listener`: whether the connection passes an internal listener on its way.
     """
     host = f"[{address}]" if ":" in address else address
-    return _set_state(_DESTINATION, f"{host}:%REQUESTED_SERVER_NAME%", is_relayed)
+    return _set_state(_DESTINATION, f"{host}:%REQUESTED_SERVER_NAME%", passes_listener)
 
 
 def dialed_address_filter() -> dict[str, Any]:

@@ -97,6 +97,9 @@ def _require_protocol(draft: Draft, server: LinkerdServer) -> None:
         require_at_undeclared(document, draft, service, port, protocol)
 
 
+# Ports without a Server
+
+
 def translate_namespace(document: Document, draft: Draft) -> None:
     """Translate the default policy of a Kubernetes namespace, and record its labels."""
     draft.definitions.namespace_labels[document.reference.name] = document.labels

@@ -275,7 +275,10 @@ def _finished_chains(draft: Draft, profile: CallerProfile, upstream: Upstream, i
 
 
 def _finish_listener(draft: Draft, chains: Chains, default: FilterChain | None = None) -> Listener:
-    """Add a first listener, without a name and an address, before any internal ones; finish the calls; return it."""
+    """Finish the calls of a draft, and return the listener for its chains, which has no name and no address yet.
+
+    That listener becomes the draft's first. Any others are internal ones.
+    """
     finds_pods = has_pod_address(draft.service)
     draft.listeners.insert(0, Listener("", "", 0, "outbound", chains, default, redirected=True, finds_pods=finds_pods))
     finish_calls(draft)

@@ -40,6 +40,7 @@ from mesh.snapshot.parts import ClientTls, Cluster, FilterChain, HttpProxy, Rout
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, chain_traffic
+from model.budget import charge
 from model.namespaces import spelled
 from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
@@ -285,6 +286,7 @@ class EgressChains:
         """Return whether the requests to a Service without proxies could be taken for those to an external host."""
         patterns = _list_names(call.host, call.port)
         services = list_services_with_port(self._draft, call.port.number, only_opaque=False)
+        charge(len(services) * len(patterns))
         return any(covers(pattern, host) for item in services for host in item.hosts for pattern in patterns)
 
     def _list_spared(self, claims: _Port) -> list[str]:

@@ -10,6 +10,7 @@ from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import EgressFilter
 from mesh.snapshot.endpoints import is_ip_address
+from model.budget import charge
 from model.structs.base import Query
 from model.structs.catalog_rpc import IndexedCheckServiceNodes, ServiceSpecificRequest
 
@@ -61,6 +62,7 @@ def list_services_with_port(draft: Draft, port: int, only_opaque: bool) -> list[
     if KUBERNETES_NAMESPACE not in (draft.service.meta or ()):
         return []
     listed = draft.require(Registry(draft.datacenter)) or ()
+    charge(len(listed))
     return [item for item in listed if str(port) in (item.opaque_ports if only_opaque else item.ports)]
 
 

@@ -110,7 +110,10 @@ def close_ways_around_plugins(main: Draft, chains: Sequence[FilterChain]) -> lis
 
 
 def _guard_listener(draft: Draft, listener: Listener, services: Sequence[Draft]) -> Listener:
-    """A plugin for many services lets TLS pass, as in Istio: no program takes that for a request."""
+    """Return an internal listener that reads every connection as HTTP if a plugin guards its port.
+
+    A plugin for many services lets TLS pass, as in Istio: no program takes that for a request.
+    """
     if not naming.is_detection(listener.name):
         return listener
     *recognized, others = listener.chains
