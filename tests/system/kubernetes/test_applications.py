@@ -220,4 +220,5 @@ def test_an_envoy_filter_is_refused_in_its_status_and_by_migrate_check(kubernete
     report = json.loads(done.stdout)
     assert (done.returncode, report["Kubernetes"]["Workloads"]) == (2, 6)
     linkerds_workloads = "Deployment staging/front and 2 more"  # Their HTTP ports carry less than with Linkerd.
-    assert {finding["Subject"] for finding in report["Findings"]} == {"EnvoyFilter prod/it", linkerds_workloads}
+    subjects = {"EnvoyFilter prod/it", linkerds_workloads, "PeerAuthentication prod/it"}  # The last: a header differs.
+    assert {finding["Subject"] for finding in report["Findings"]} == subjects
