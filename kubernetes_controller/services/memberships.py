@@ -69,6 +69,9 @@ class Membership(NamedTuple):
     steering: InstanceSteering = NO_STEERING
     non_http: tuple[int, ...] = ()
     """The Pod's ports for which its Service declares another protocol than HTTP."""
+    handover: tuple[ServiceKey, ...] = ()
+    certificate: ServiceKey | None = None
+    """See `mesh.services.pod_addresses` for both."""
 
     @property
     def key(self) -> ServiceKey:

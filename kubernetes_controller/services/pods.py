@@ -20,6 +20,7 @@ from kubernetes_controller.pods.annotations import PodSettings, parse_annotation
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import describe_exception
+from kubernetes_controller.services.address_handover import AddressHandover
 from kubernetes_controller.services.catalog import CatalogWriter, RegistrationSource
 from kubernetes_controller.services.joins import JoinTracker
 from kubernetes_controller.services.memberships import (
@@ -64,7 +65,7 @@ class PodSync:
         self.policies = AccountPolicies(cluster, identities.method, informers.accounts, tokens, keeper.is_in_use)
         self.catalog = CatalogWriter(cluster, context.cluster_id, keeper.is_enabled)
         self.mesh_services = MeshServices()
-        self._handovers: dict[Key, tuple[str, MembershipTransition]] = {}
+        self._transitions: dict[Key, tuple[str, MembershipTransition, AddressHandover]] = {}
         """With the UID of the Pod."""
         self._joins = JoinTracker(context)
         keeper.has_joining_pods = self._joins.has_pods_in
@@ -180,7 +181,7 @@ class PodSync:
 
     async def _register(self, key: Key) -> None:
         source, pod = RegistrationSource(POD, *key), self._pods.get(key[0], {}).get(key[1])
-        uid, handover = self._handovers.pop(key, ("", MembershipTransition()))
+        uid, transition, handover = self._transitions.pop(key, ("", MembershipTransition(), AddressHandover()))
         before = handover.current
         self.problems.pop(key, None)
         if pod is None or (not before and self._awaits_endpoint(pod)):
@@ -190,14 +191,16 @@ class PodSync:
             await self.catalog.write(source, {})
             return
         if uid != pod.metadata.uid:
-            handover = MembershipTransition()
-        self._handovers[key] = pod.metadata.uid, handover
+            transition, handover = MembershipTransition(), AddressHandover()
+        self._transitions[key] = pod.metadata.uid, transition, handover
         settings = parse_annotations(pod, self._defaults)
         wanted, problems = self._memberships(pod, settings)
         now = asyncio.get_running_loop().time()
-        if (wait := handover.advance(wanted, now, self._joins.list_prepared(key), self._joins.services)) is not None:
+        waits = [transition.advance(wanted, now, self._joins.list_prepared(key), self._joins.services)]
+        waits.append(handover.advance(transition.current, transition.joining, now))
+        if (wait := min(filter(None, waits), default=None)) is not None:
             self.queue.add_after(key, wait)
-        self._joins.begin(key, handover.joining)
+        self._joins.begin(key, transition.joining)
         settings = msgspec.structs.replace(settings, upstreams=tuple(self._place_upstreams(key[0], settings)))
         by_membership = {item: pod_registrations(pod, settings, item) for item in handover.current}
         desired = {name: body for bodies in by_membership.values() for name, body in bodies.items()}
@@ -214,7 +217,7 @@ class PodSync:
                 await self._identities.write_grants()
                 await self.policies.grant(pod)
             await self.catalog.write(source, desired)
-            proxies = {item.key: [*ids][-1] for item, ids in by_membership.items() if item.key in handover.joining}
+            proxies = {item.key: [*ids][-1] for item, ids in by_membership.items() if item.key in transition.joining}
             self._joins.note_written(key, proxies)
             self._report_services(key, before, wanted, by_membership)
         finally:

@@ -133,12 +133,7 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         proxy |= {"Mode": "transparent", "Expose": {"Paths": _decode_list(pod, EXPOSED, dict[str, Any])}}
         proxy["LocalServiceAddress"] = _program_address(pod, settings, membership.cluster_ip)
         if OPEN_PORTS in pod.metadata.annotations:
-            proxy["Config"][pod_addresses.POD_ADDRESS] = {
-                pod_addresses.OPEN_PORTS: _decode_list(pod, OPEN_PORTS, int),
-                pod_addresses.UNDECLARED_PORTS: list(membership.undeclared) if DEFAULTS in pod.metadata.labels else [],
-            }
-            if membership.non_http:
-                proxy["Config"][pod_addresses.POD_ADDRESS][pod_addresses.NON_HTTP_PORTS] = list(membership.non_http)
+            proxy["Config"][pod_addresses.POD_ADDRESS] = _describe_pod_address(pod, membership)
         elif membership.is_direct and membership.has_addresses:
             proxy["TransparentProxy"] = {"DialedDirectly": True}  # Callers look up this Pod's own address.
     if membership.has_addresses and membership.cluster_ip not in ("", "None"):
@@ -171,6 +166,21 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         "Meta": main_meta,
     }
     return node_registrations(pod, endpoint, instance, sidecar, namespace=membership.namespace)
+
+
+def _describe_pod_address(pod: Pod, membership: Membership) -> dict[str, Any]:
+    setting: dict[str, Any] = {
+        pod_addresses.OPEN_PORTS: _decode_list(pod, OPEN_PORTS, int),
+        pod_addresses.UNDECLARED_PORTS: list(membership.undeclared) if DEFAULTS in pod.metadata.labels else [],
+    }
+    if membership.non_http:
+        setting[pod_addresses.NON_HTTP_PORTS] = list(membership.non_http)
+    if membership.handover:
+        setting[pod_addresses.HANDOVER] = [service_label(name, namespace) for namespace, name in membership.handover]
+    if membership.certificate is not None:
+        namespace, name = membership.certificate
+        setting[pod_addresses.CERTIFICATE] = service_label(name, namespace)
+    return setting
 
 
 def _program_address(pod: Pod, settings: PodSettings, cluster_ip: str) -> str:

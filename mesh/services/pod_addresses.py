@@ -2,19 +2,28 @@
 
 The caller connects to the port of the Pod's proxy, and gives the number that was dialed as the server name. So the
 program's own ports get only plain connections, and no proxy waits there to see whether a handshake follows.
+
+The Pod answers with the certificate of its main service. A Pod and its callers do not learn at the same moment that
+another service has become the main one, so there is a `HANDOVER`: first callers accept the certificates of both, then
+the Pod changes its certificate, and then the earlier service gives up the address.
 """
 
-from mesh.services.labels import MAIN_SERVICE
-from model.structs.catalog import NodeService
+from mesh.naming import split_label
+from mesh.services.labels import MAIN_SERVICE, SYNTHETIC
+from model.structs.catalog import NodeService, ServiceRef
 
 POD_ADDRESS = "pod_address"
-"""The setting of the proxies that take such calls. It has lists of ports."""
+"""The setting of the proxies that take such calls. It has the following keys."""
 OPEN_PORTS = "open_ports"
-"""Those that bypass the proxy, and are called without TLS."""
+"""The ports that bypass the proxy, and are called without TLS."""
 UNDECLARED_PORTS = "undeclared_ports"
-"""Those at which the proxy recognizes HTTP."""
+"""The ports at which the proxy recognizes HTTP."""
 NON_HTTP_PORTS = "non_http_ports"
-"""Those for which a Service declares another protocol than HTTP."""
+"""The ports for which a Service declares another protocol than HTTP."""
+HANDOVER = "handover"
+"""For some seconds after the main service has changed: the labels of that service and then of the earlier ones."""
+CERTIFICATE = "certificate"
+"""At the beginning of a handover: the label of the earlier service whose certificate the Pod still presents."""
 ANY_PORT = "any-port.invalid"
 """The server name of the chain for all numbers that have none of their own."""
 
@@ -26,11 +35,24 @@ def has_pod_address(proxy: NodeService) -> bool:
 
 def owns_pod_address(proxy: NodeService) -> bool:
     """Return whether such calls are calls to this one of the Pod's services, whose certificate they expect."""
-    return MAIN_SERVICE in (proxy.meta or ()) and has_pod_address(proxy)
+    return has_pod_address(proxy) and (MAIN_SERVICE in (proxy.meta or ()) or bool(list_handover(proxy)))
+
+
+def list_handover(proxy: NodeService) -> tuple[ServiceRef, ...]:
+    """Return the services of the `HANDOVER` of a proxy that `has_pod_address`. Only the controller can begin one."""
+    labels = (proxy.proxy.config or {})[POD_ADDRESS].get(HANDOVER)
+    if not isinstance(labels, list) or SYNTHETIC not in (proxy.meta or ()):
+        return ()
+    return tuple(ServiceRef(*split_label(label)) for label in labels if isinstance(label, str))
+
+
+def find_certificate(proxy: NodeService) -> str:
+    """Return the `CERTIFICATE` of a proxy that `has_pod_address`, or ""."""
+    return str((proxy.proxy.config or {})[POD_ADDRESS].get(CERTIFICATE, ""))
 
 
 def list_ports(proxy: NodeService, kind: str) -> frozenset[int]:
-    """Return one of the lists of a proxy that `has_pod_address`."""
+    """Return one of the lists of ports of a proxy that `has_pod_address`."""
     ports = (proxy.proxy.config or {})[POD_ADDRESS].get(kind)
     numbers = (port for port in (ports if isinstance(ports, list) else ()) if isinstance(port, int | float))
     return frozenset(int(port) for port in numbers if 0 < port < 1 << 16)

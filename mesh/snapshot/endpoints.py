@@ -21,7 +21,7 @@ from mesh.services.labels import (
     metadata_key,
 )
 from mesh.services.metadata import EXPOSES_SERVERS
-from mesh.services.pod_addresses import OPEN_PORTS, has_pod_address, list_ports, owns_pod_address
+from mesh.services.pod_addresses import OPEN_PORTS, has_pod_address, list_handover, list_ports, owns_pod_address
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import WITHDRAWN
 from mesh.services.unproxied_pods import is_unproxied
@@ -37,7 +37,7 @@ from model.kinds import (
     WARNING,
 )
 from model.namespaces import Stored, spelled
-from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
+from model.structs.catalog import CheckServiceNode, NodeService, ServicePort, ServiceRef
 
 CLUSTER = "virtual"
 """The tagged address that holds a service's Kubernetes cluster IP."""
@@ -140,6 +140,8 @@ class PodAddresses(NamedTuple):
     addresses: frozenset[str] = frozenset()
     proxy_port: int = 0
     open_ports: tuple[int, ...] = ()
+    handovers: tuple[tuple[str, tuple[ServiceRef, ...]], ...] = ()
+    """The addresses that are being handed over, each with the services whose certificates its Pod may present."""
 
 
 def pod_addresses(services: Iterable[NodeService]) -> PodAddresses:
@@ -147,7 +149,8 @@ def pod_addresses(services: Iterable[NodeService]) -> PodAddresses:
     if not (pods := [item for item in services if has_pod_address(item) and 0 < item.port <= MAX_PORT]):
         return PodAddresses()
     open_ports = frozenset.intersection(*(list_ports(item, OPEN_PORTS) for item in pods))
-    return PodAddresses(frozenset(item.address for item in pods), pods[0].port, tuple(sorted(open_ports)))
+    handovers = tuple((item.address, members) for item in pods if (members := list_handover(item)))
+    return PodAddresses(frozenset(item.address for item in pods), pods[0].port, tuple(sorted(open_ports)), handovers)
 
 
 def is_dialed_directly(proxy: NodeService, by_entries: bool) -> bool:

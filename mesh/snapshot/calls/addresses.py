@@ -85,7 +85,7 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
     tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
     timeout = Upstreams(draft, trust_domain).direct_connect_timeout(upstream, chain)
 
-    def add_cluster(cluster: str, port: str = "", proxy_port: int = 0) -> tuple[WeightedCluster]:
+    def add_cluster(cluster: str, tls: ClientTls, port: str = "", proxy_port: int = 0) -> tuple[WeightedCluster]:
         draft.add_cluster(
             Cluster(
                 cluster,
@@ -103,7 +103,10 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
     pods = instances.pods
     if addresses := tuple(address for address in instances.direct if address in pods.addresses):
         cluster = naming.pod_cluster(server_name)
-        handler = TcpProxy(add_cluster(cluster, proxy_port=pods.proxy_port), sends_port=True)
+        members = (member for _, handover in pods.handovers for member in handover)
+        identities = {identity, *(naming.service_uri(member, draft.datacenter, trust_domain) for member in members)}
+        to_pods = msgspec.structs.replace(tls, identities=tuple(sorted(identities)))
+        handler = TcpProxy(add_cluster(cluster, to_pods, proxy_port=pods.proxy_port), sends_port=True)
         if has_pod_address(draft.service):  # Only the Envoys of such Pods are known to be recent enough.
             draft.endpoints[cluster] = tuple(Endpoint(address, pods.proxy_port) for address in addresses)
             versions = _list_ip_versions(addresses)
@@ -112,5 +115,5 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
             yield FilterChain(handler, stat_prefix, addresses=addresses, other_ports=pods.open_ports)
     if others := tuple(address for address in instances.direct if address not in pods.addresses):
         for number, port in ((0, ""), *_ports_by_number(draft, name, instances.direct_ports).items()):
-            handler = TcpProxy(add_cluster(naming.direct_cluster(server_name, port), port))
+            handler = TcpProxy(add_cluster(naming.direct_cluster(server_name, port), tls, port))
             yield FilterChain(handler, stat_prefix, addresses=others, port=number)

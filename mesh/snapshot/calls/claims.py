@@ -147,8 +147,8 @@ def assign_addresses(
     an address of the proxy's own.
     """
     namespace = draft.namespace if _crosses_namespaces(rivals) else ""  # Otherwise all have the same result.
-    result = _with_one_service_per_pod({service: claim.instances for service, claim in rivals.items()})
-    result = _without_reused_addresses(result)
+    result = _settle_handovers({service: claim.instances for service, claim in rivals.items()})
+    result = _without_reused_addresses(_with_one_service_per_pod(result))
     used = {address for claim in rivals.values() for address in claim.manual}
     assigned = {address for item in result.values() for address in item.given}
     claims = {
@@ -177,6 +177,20 @@ def _crosses_namespaces(rivals: Mapping[VirtualService, Claim]) -> bool:
     """Return whether services of several namespaces or clusters claim the same address."""
     claimed = {(address, x.peer, x.namespace) for x, claim in rivals.items() for address in claim.addresses}
     return len(claimed) > len({address for address, _, _ in claimed})
+
+
+def _settle_handovers(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:
+    """Leave the address of a Pod whose main service has changed to the latest such service that has the address."""
+    direct = {service: set(instances.direct) for service, instances in services.items()}
+    for address, members in (handover for instances in services.values() for handover in instances.pods.handovers):
+        candidates = dict.fromkeys(VirtualService(member.name, member.namespace) for member in members)
+        owners = [service for service in candidates if address in direct.get(service, ())]
+        for service in owners[1:]:
+            direct[service].remove(address)
+    return {
+        service: msgspec.structs.replace(instances, direct=tuple(x for x in instances.direct if x in direct[service]))
+        for service, instances in services.items()
+    }
 
 
 def _without_reused_addresses(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:

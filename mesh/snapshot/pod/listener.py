@@ -17,7 +17,7 @@ from mesh.policies.conditions import PORT
 from mesh.policies.rules import named_ports
 from mesh.policies.selection import PERMISSIVE
 from mesh.requests import WeightedCluster
-from mesh.services.pod_addresses import ANY_PORT, has_pod_address
+from mesh.services.pod_addresses import ANY_PORT, find_certificate, has_pod_address
 from mesh.snapshot import inbound
 from mesh.snapshot.authorization import OTHER_PORT, policies_for_port
 from mesh.snapshot.calls.limits import inbound_idle_timeout
@@ -168,6 +168,8 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         return
     tls = main.chains[0].tls
     assert tls is not None
+    earlier = find_certificate(draft.service)
+    certificate = earlier if any(_label(item.draft.service) == earlier for item in services) else tls.certificate
     chains = {port.number: port.chain for service in reversed(services) for port in reversed(service.ports)}
     chains.pop(0, None)
     others = TcpProxy(
@@ -183,7 +185,7 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         chains[number] = FilterChain(handler, "")
     chains[inbound.listener_port(draft)] = FilterChain(TcpProxy(()), "")
     for number, chain in sorted(chains.items()):
-        own_tls = msgspec.structs.replace(chain.tls or tls, certificate=tls.certificate, alpn=())
+        own_tls = msgspec.structs.replace(chain.tls or tls, certificate=certificate, alpn=())
         name = ANY_PORT if number == OTHER_PORT else str(number)
         yield FilterChain(chain.proxy, POD_ADDRESS_STATS, own_tls, server_names=(name,))
 
