@@ -8,16 +8,16 @@ from kubernetes_controller.services.memberships import DRAIN, OVERLAP, Membershi
 class AddressHandover:
     """The main services that one Pod has had during the last seconds."""
 
-    __slots__ = ("_began_at", "_certificate", "_earlier", "_main", "current")
+    __slots__ = ("_began_at", "_earlier", "_holder", "_main", "current")
 
     def __init__(self) -> None:
         self.current: list[Membership] = []
         """The memberships to register."""
         self._main: Membership | None = None
         self._earlier: dict[ServiceKey, Membership] = {}
-        """The latest comes last. Empty unless a handover is under way."""
-        self._certificate: ServiceKey | None = None
-        """The earlier service whose certificate the Pod presents."""
+        """Empty unless a handover is under way."""
+        self._holder: ServiceKey | None = None
+        """The earlier service that still has the address."""
         self._began_at = 0.0
 
     def advance(self, memberships: Sequence[Membership], joining: Container[ServiceKey], now: float) -> float | None:
@@ -30,16 +30,16 @@ class AddressHandover:
         if before is not None and main is not None and before.key != main.key:
             self._earlier.pop(main.key, None)
             self._earlier[before.key] = before
-            self._certificate = self._certificate or before.key
+            self._holder = self._holder or before.key
             self._began_at = now
         if main is not None and main.key in joining:
             self._began_at = now
         switches_at, ends_at = self._began_at + OVERLAP, self._began_at + OVERLAP + DRAIN
         if main is None or not self._earlier or now >= ends_at:
-            self.current, self._earlier, self._certificate = list(memberships), {}, None
+            self.current, self._earlier, self._holder = list(memberships), {}, None
             return None
         if now >= switches_at:
-            self._certificate = None
+            self._holder = None
         self.current = self._mark(memberships, main)
         return (ends_at if now >= switches_at else switches_at) - now
 
@@ -48,7 +48,7 @@ class AddressHandover:
         by_key = {item.key: item for item in memberships}
         for key, item in self._earlier.items():
             by_key.setdefault(key, item._replace(is_ready=False, is_main=False, is_direct=False))
-        services = main.key, *reversed(self._earlier)
+        services = tuple(dict.fromkeys((self._holder or main.key, main.key, *self._earlier)))
         for key in services:
-            by_key[key] = by_key[key]._replace(handover=services, certificate=self._certificate)
+            by_key[key] = by_key[key]._replace(handover=services)
         return list(by_key.values())

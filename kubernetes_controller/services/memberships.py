@@ -70,8 +70,7 @@ class Membership(NamedTuple):
     non_http: tuple[int, ...] = ()
     """The Pod's ports for which its Service declares another protocol than HTTP."""
     handover: tuple[ServiceKey, ...] = ()
-    certificate: ServiceKey | None = None
-    """See `mesh.services.pod_addresses` for both."""
+    """See `mesh.services.pod_addresses`."""
 
     @property
     def key(self) -> ServiceKey:

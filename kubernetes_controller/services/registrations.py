@@ -177,9 +177,6 @@ def _describe_pod_address(pod: Pod, membership: Membership) -> dict[str, Any]:
         setting[pod_addresses.NON_HTTP_PORTS] = list(membership.non_http)
     if membership.handover:
         setting[pod_addresses.HANDOVER] = [service_label(name, namespace) for namespace, name in membership.handover]
-    if membership.certificate is not None:
-        namespace, name = membership.certificate
-        setting[pod_addresses.CERTIFICATE] = service_label(name, namespace)
     return setting
 
 

@@ -4,8 +4,11 @@ The caller connects to the port of the Pod's proxy, and gives the number that wa
 program's own ports get only plain connections, and no proxy waits there to see whether a handshake follows.
 
 The Pod answers with the certificate of its main service. A Pod and its callers do not learn at the same moment that
-another service has become the main one, so there is a `HANDOVER`: first callers accept the certificates of both, then
-the Pod changes its certificate, and then the earlier service gives up the address.
+another service has become the main one, so there is a `HANDOVER` in three steps:
+
+1. The earlier service keeps the address. Callers get a chain for the new one, and accept the certificates of both.
+2. The new service gets the address, and the Pod presents its certificate.
+3. The earlier service leaves the handover, and callers drop its chain.
 """
 
 from mesh.naming import split_label
@@ -21,9 +24,7 @@ UNDECLARED_PORTS = "undeclared_ports"
 NON_HTTP_PORTS = "non_http_ports"
 """The ports for which a Service declares another protocol than HTTP."""
 HANDOVER = "handover"
-"""For some seconds after the main service has changed: the labels of that service and then of the earlier ones."""
-CERTIFICATE = "certificate"
-"""At the beginning of a handover: the label of the earlier service whose certificate the Pod still presents."""
+"""The labels of the Pod's recent main services, for some seconds after a change. The first has the address."""
 ANY_PORT = "any-port.invalid"
 """The server name of the chain for all numbers that have none of their own."""
 
@@ -44,11 +45,6 @@ def list_handover(proxy: NodeService) -> tuple[ServiceRef, ...]:
     if not isinstance(labels, list) or SYNTHETIC not in (proxy.meta or ()):
         return ()
     return tuple(ServiceRef(*split_label(label)) for label in labels if isinstance(label, str))
-
-
-def find_certificate(proxy: NodeService) -> str:
-    """Return the `CERTIFICATE` of a proxy that `has_pod_address`, or ""."""
-    return str((proxy.proxy.config or {})[POD_ADDRESS].get(CERTIFICATE, ""))
 
 
 def list_ports(proxy: NodeService, kind: str) -> frozenset[int]:

@@ -18,6 +18,7 @@ from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, Route
 from mesh.snapshot.revocations import Revocations, find_revoked, list_verifiers
 
 _CLOSED = "closed"
+_TO_PODS = "to pods"
 _OPEN = Authorization("", "", plain=True)
 
 
@@ -143,6 +144,8 @@ def _describe_outbound(
         is_external = cluster is not None and not (cluster.tls and cluster.tls.mesh) and not cluster.failover
     else:
         return Admission(purposes, guards=(_CLOSED,), is_delegated=True)
+    if isinstance(proxy, TcpProxy) and proxy.sends_port:  # A Pod's address may pass to another of its services.
+        purposes += (_TO_PODS,)
     if not is_external:
         return Admission(purposes, isinstance(proxy, HttpProxy), is_delegated=True)
     fallbacks = []
@@ -176,7 +179,7 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
         guards.append(rest.strip())
     if chain.server_names == (ANY_PORT,):  # A port that gets stricter rules leaves it, and its connections must end.
         numbered = (other for other in listener.chains if other.stat_prefix == POD_ADDRESS_STATS)
-        guards += (f"port {other.server_names[0]}" for other in numbered if _restricts(other, proxy, tables))
+        guards += (f"port {other.server_names[0]}" for other in numbered if _restricts(other, chain, tables))
     elif chain.stat_prefix == POD_ADDRESS_STATS:
         fallbacks = (f"{POD_ADDRESS_STATS} tls {ANY_PORT}",)
     elif chain.relayed_names or chain.stat_prefix == LOCAL_GATEWAY_STATS:  # A mesh gateway passes all others on.
@@ -184,7 +187,8 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
     elif listener.redirected and tls is None and chain.port:  # A Pod has a chain for all other ports.
         fallbacks = (f"{chain.stat_prefix} 0",)
     elif listener.redirected and tls is None and not chain.plain_only:
-        guards += (f"port {other.port}" for other in listener.chains if other.port and _restricts_plain(other, tables))
+        numbered = (other for other in listener.chains if other.port)
+        guards += (f"port {other.port}" for other in numbered if _restricts_plain(other, chain, tables))
     if isinstance(proxy, HttpProxy):
         table, routes = _table_of(proxy, tables), tuple[RouteAccess, ...]()
         if listener.direction == "outbound":  # A gateway's hosts move between its chains as certificates come and go.
@@ -228,21 +232,22 @@ def _table_of(proxy: HttpProxy, tables: Mapping[str, RouteTable]) -> RouteTable:
     return tables.get(proxy.routes) or RouteTable(proxy.routes, ())
 
 
-def _restricts(chain: FilterChain, other: TcpProxy | HttpProxy | UdpTunnel, tables: Mapping[str, RouteTable]) -> bool:
-    """Return whether a chain may refuse a connection that a proxy for TCP has admitted."""
+def _restricts(chain: FilterChain, general: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
+    """Return whether the chain of one port may refuse a connection that the `general` one for TCP has admitted."""
+    other = general.proxy
     assert isinstance(other, TcpProxy)
-    if chain.leads_to_plugins:
+    if chain.leads_to_plugins and not general.leads_to_plugins:
         return True
     proxy = chain.proxy
     later = _table_of(proxy, tables).authorization if isinstance(proxy, HttpProxy) else proxy.authorization
     return later is not None and may_revoke(other.authorization or _OPEN, False, later, isinstance(proxy, HttpProxy))
 
 
-def _restricts_plain(chain: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
+def _restricts_plain(chain: FilterChain, general: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
     proxy = chain.proxy
     if chain.tls is not None:
         return False
-    if chain.leads_to_plugins:
+    if chain.leads_to_plugins and not general.leads_to_plugins:
         return True
     if isinstance(proxy, HttpProxy):
         return may_revoke(_OPEN, False, _table_of(proxy, tables).authorization or _OPEN, True)

@@ -24,7 +24,9 @@ def compose_address_chains(
 ) -> list[FilterChain]:
     """Return the chains for the virtual and the direct addresses of an upstream's instances."""
     chains = _virtual_address_chains(draft, trust_domain, upstream, instances) if instances.virtual else []
-    return [*chains, *(_direct_chains(draft, trust_domain, upstream, instances) if instances.direct else ())]
+    if instances.direct or instances.pods.handovers:
+        chains += _direct_chains(draft, trust_domain, upstream, instances)
+    return chains
 
 
 def select_ip_version(chains: tuple[FilterChain, ...], version: int) -> tuple[FilterChain, ...]:
@@ -101,15 +103,19 @@ def _direct_chains(draft: Draft, trust_domain: str, upstream: Upstream, instance
         return (WeightedCluster(cluster),)
 
     pods = instances.pods
-    if addresses := tuple(address for address in instances.direct if address in pods.addresses):
+    addresses = tuple(address for address in instances.direct if address in pods.addresses)
+    finds_pods = has_pod_address(draft.service)  # Only the Envoys of such Pods are known to be recent enough.
+    # Envoy does not get its table of Pods together with its chains, so each service of a handover has its chain.
+    handed_over = tuple(address for address, _ in pods.handovers) if finds_pods else ()
+    if addresses or handed_over:
         cluster = naming.pod_cluster(server_name)
         members = (member for _, handover in pods.handovers for member in handover)
         identities = {identity, *(naming.service_uri(member, draft.datacenter, trust_domain) for member in members)}
         to_pods = msgspec.structs.replace(tls, identities=tuple(sorted(identities)))
         handler = TcpProxy(add_cluster(cluster, to_pods, proxy_port=pods.proxy_port), sends_port=True)
-        if has_pod_address(draft.service):  # Only the Envoys of such Pods are known to be recent enough.
+        if finds_pods:
             draft.endpoints[cluster] = tuple(Endpoint(address, pods.proxy_port) for address in addresses)
-            versions = _list_ip_versions(addresses)
+            versions = _list_ip_versions((*addresses, *handed_over))
             yield FilterChain(handler, stat_prefix, pods=cluster, other_ports=pods.open_ports, pod_ip_versions=versions)
         else:
             yield FilterChain(handler, stat_prefix, addresses=addresses, other_ports=pods.open_ports)

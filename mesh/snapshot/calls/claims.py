@@ -180,7 +180,7 @@ def _crosses_namespaces(rivals: Mapping[VirtualService, Claim]) -> bool:
 
 
 def _settle_handovers(services: dict[VirtualService, Instances]) -> dict[VirtualService, Instances]:
-    """Leave the address of a Pod whose main service has changed to the latest such service that has the address."""
+    """Leave the address of a Pod whose main service has changed to the first service of the handover that claims it."""
     direct = {service: set(instances.direct) for service, instances in services.items()}
     for address, members in (handover for instances in services.values() for handover in instances.pods.handovers):
         candidates = dict.fromkeys(VirtualService(member.name, member.namespace) for member in members)

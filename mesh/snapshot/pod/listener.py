@@ -17,7 +17,7 @@ from mesh.policies.conditions import PORT
 from mesh.policies.rules import named_ports
 from mesh.policies.selection import PERMISSIVE
 from mesh.requests import WeightedCluster
-from mesh.services.pod_addresses import ANY_PORT, find_certificate, has_pod_address
+from mesh.services.pod_addresses import ANY_PORT, has_pod_address, list_handover
 from mesh.snapshot import inbound
 from mesh.snapshot.authorization import OTHER_PORT, policies_for_port
 from mesh.snapshot.calls.limits import inbound_idle_timeout
@@ -168,8 +168,8 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         return
     tls = main.chains[0].tls
     assert tls is not None
-    earlier = find_certificate(draft.service)
-    certificate = earlier if any(_label(item.draft.service) == earlier for item in services) else tls.certificate
+    holders = [item.draft for item in services if (item.draft.service.destination,) == list_handover(draft.service)[:1]]
+    certificate = _label((holders[0] if holders else draft).service)
     chains = {port.number: port.chain for service in reversed(services) for port in reversed(service.ports)}
     chains.pop(0, None)
     others = TcpProxy(
