@@ -17,8 +17,10 @@ from mesh import naming
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
+from mesh.proxy_code import NOT_SERVED
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.parts import Snapshot
+from model.scoped_ids import ScopedID
 
 if TYPE_CHECKING:
     from mesh.envoy.retention.history import ChainHistory
@@ -49,14 +51,17 @@ class EnvoyStream(Protocol):
     def list_failed_plugins(self, owner: str) -> list[str]:
         """See `DeltaXdsStream`."""
 
+    def translation_problems(self, label: str) -> tuple[str, ...]:
+        """See `DeltaXdsStream`."""
+
 
 class _Link:
     """Implements `agent.proxies.monitoring.links.ProxyLink`."""
 
-    __slots__ = ("_progress", "_ticket", "closed", "owner", "proxy", "record", "stream")
+    __slots__ = ("_progress", "_ticket", "closed", "label", "owner", "proxy", "record", "stream")
 
-    def __init__(self, stream: EnvoyStream, owner: str, proxy: ServedProxy) -> None:
-        self.stream, self.owner, self.proxy = stream, owner, proxy
+    def __init__(self, stream: EnvoyStream, label: str, owner: str, proxy: ServedProxy) -> None:
+        self.stream, self.label, self.owner, self.proxy = stream, label, owner, proxy
         self.record: ProxyRecord
         self.closed: Mapping[str, int] = {}
         self._progress = Progress()
@@ -90,6 +95,8 @@ class _Link:
         return self._progress.observe(composed, stream.is_delivered, stream.answers, now)
 
     def _find_rejection(self) -> str:
+        if NOT_SERVED in self.stream.translation_problems(self.label):
+            return NOT_SERVED
         plugins = self.stream.list_failed_plugins(self.owner)
         for kind, reason in self.stream.problems.items():
             if kind == FILTER and plugins:
@@ -123,6 +130,10 @@ class EnvoyLinks:
 
     def __bool__(self) -> bool:
         return bool(self._links)
+
+    def find_label(self, key: ScopedID) -> str | None:
+        """Return the label of the proxy that has a key in the agent's registry; None if the stream has none."""
+        return next((label for label, link in self._links.items() if link.proxy.key == key), None)
 
     def note_secrets(self, versions: Mapping[str, str]) -> None:
         """Note the versions of the secrets that Envoy has when it reconnects."""
@@ -168,7 +179,7 @@ class EnvoyLinks:
 
     def _link(self, label: str, proxy: ServedProxy, subject: Subject | None) -> bool:
         """Link a proxy. Without a registration, it has to be known from before, or to bring a ticket."""
-        link = _Link(self._stream, naming.owner_name(label) if self._plane.is_shared else "", proxy)
+        link = _Link(self._stream, label, naming.owner_name(label) if self._plane.is_shared else "", proxy)
         if subject is None and (record := self._monitor.find_records(proxy.client).get(label)) is not None:
             subject = record.subject
         if subject is None and (version := self._presented.get(link.owner)):

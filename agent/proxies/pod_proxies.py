@@ -256,6 +256,12 @@ class PodProxiesStream(DeltaXdsStream):
         self._debounce_timer = None
         super()._on_change()
 
+    def find_label(self, key: ScopedID) -> str | None:
+        """See `DeltaXdsStream`. The registry does not know the proxies of other nodes by their IDs."""
+        if self._links is None or self._xds_server.catalogued.node_of(key) != self.node:
+            return None
+        return self._links.find_label(key)
+
     def on_message(self, message: bytes) -> None:
         """Handle a message from Envoy, or from the relay that declares the Pods."""
         try:

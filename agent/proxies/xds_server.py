@@ -23,6 +23,7 @@ from agent.services.proxy_tokens import ProxyTokens
 from eventloop import fairness
 from eventloop.fairness import checkpoint, defer
 from eventloop.timeouts import Timeouts
+from mesh import naming
 from mesh.envoy.resource import LISTENER
 from model.acl.authorizer import Authorizer
 from model.errors import ACLNotFound, RpcError
@@ -151,8 +152,11 @@ class XdsServer:
 
     def translation_problems(self, key: ScopedID) -> list[str]:
         """Return what is withheld from a proxy's Envoys, and why."""
-        streams = (stream for stream in self.streams if key in stream.proxy_keys)
-        return list(dict.fromkeys(problem for stream in streams for problem in stream.translation_problems(key)))
+        problems: list[str] = []
+        for stream in self.streams:
+            if (label := stream.find_label(key)) is not None:
+                problems += (*stream.list_failed_plugins(naming.owner_name(label)), *stream.translation_problems(label))
+        return list(dict.fromkeys(problems))
 
     def schedule(self, stream: DeltaXdsStream) -> None:
         """Schedule a stream's `serve`, unless that is already pending."""

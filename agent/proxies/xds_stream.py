@@ -159,10 +159,15 @@ class DeltaXdsStream:
             return (self._known_as,)
         return [ScopedID(snapshot.proxy_id, snapshot.namespace) for snapshot in self.snapshots.values()]
 
-    def translation_problems(self, key: ScopedID) -> tuple[str, ...]:
-        """Return what is withheld from this Envoy for one of its `proxy_keys`, and why."""
-        label = self._label if self._known_as else naming.service_label(*key)
-        return *self.list_failed_plugins(naming.owner_name(label)), *self._translator.problems_of(label)
+    def find_label(self, key: ScopedID) -> str | None:
+        """Return the label of its proxy with a key of the agent's registry; None if it has no such proxy."""
+        if key not in self.proxy_keys:
+            return None
+        return self._label if self._known_as else naming.service_label(*key)
+
+    def translation_problems(self, label: str) -> tuple[str, ...]:
+        """Return what is withheld from this Envoy for one of its proxies, and why."""
+        return self._translator.problems_of(label)
 
     def list_failed_plugins(self, owner: str) -> list[str]:
         """Return the problems of the plugins that do not run; in a shared Envoy, of those of one `owner`."""

@@ -10,6 +10,7 @@ from kubernetes_controller.documents.aliases import alias_document, is_alias, li
 from kubernetes_controller.documents.cluster_names import ClusterNames
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.owners import Owners, Trust
+from kubernetes_controller.documents.pod_remarks import PodRemarks
 from kubernetes_controller.gateways.binding import GatewayBinding
 from kubernetes_controller.gateways.destinations import Destinations
 from kubernetes_controller.gateways.objects import BACKEND_POLICY, list_objects
@@ -184,6 +185,7 @@ def _translate_with_namespaces(cluster: ClusterState, resources: Sequence[Resour
     foreign += list_ineffective(translation, aliases)
     routed = _list_routed(translation, cluster, names)
     foreign += _list_unreachable(translation, cluster, names, routed)
+    foreign += PodRemarks(translation.entries, cluster.pods, list(cluster.services), cluster.namespaces)
     entries = (*(item.entry for item in translation.entries), *cluster.entries.values())
     needs = Needs(
         frozenset(item.metadata.key for item in routed),

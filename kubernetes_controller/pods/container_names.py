@@ -3,12 +3,19 @@
 from collections.abc import Mapping
 from typing import Any
 
+from kubernetes_controller.client.objects import Pod
+
 SIDECAR = "lictor-proxy"
 WAIT = "lictor-wait"
 JOIN = "lictor-join"
 REDIRECTION = "lictor-redirect"
 WAIT_FOR_REDIRECTION = "lictor-wait-redirect"
 TOKEN_VOLUME, TEMPORARY_VOLUME, GRPC_VOLUME = VOLUMES = "lictor-token", "lictor-tmp", "lictor-grpc"
+
+
+def uses_node_proxy(pod: Pod) -> bool:
+    """Return whether a Pod was injected for the proxy of its node."""
+    return any(container.name == JOIN for container in pod.spec.init_containers)
 
 
 def is_injected(container: Mapping[str, Any]) -> bool:

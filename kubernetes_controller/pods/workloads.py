@@ -4,12 +4,13 @@ from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, S
 from functools import cached_property
 from typing import NamedTuple
 
-from kubernetes_controller.annotation_names import PREFIX
+from kubernetes_controller.annotation_names import OPEN_PORTS, PREFIX
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Pod, Service
 from kubernetes_controller.namespaces import NamespaceMap
 from kubernetes_controller.pods import standalone
 from kubernetes_controller.pods.annotations import Defaults, parse_annotations
+from kubernetes_controller.pods.container_names import uses_node_proxy
 from kubernetes_controller.pods.identities import OwnerLookup, ServiceGrant
 from mesh.documents.names import ACCOUNT_PATTERN, GATEWAY_PREFIX, INGRESS_NAMESPACES, Callers
 from mesh.naming import service_label
@@ -17,7 +18,7 @@ from model.wildcards import matches_wildcards
 
 
 def template_key(pod: Pod) -> Hashable | None:
-    """Return a key that is equal for Pods that no policy can tell apart; None for a Pod outside the mesh."""
+    """Return a key that is equal for Pods that no document can tell apart; None for a Pod outside the mesh."""
     if not standalone.is_in_mesh(pod):
         return None
     return (
@@ -26,6 +27,8 @@ def template_key(pod: Pod) -> Hashable | None:
         frozenset(pod.metadata.labels.items()),
         frozenset(item for item in pod.metadata.annotations.items() if item[0].startswith(PREFIX)),
         tuple(port for container in pod.spec.containers for port in container.ports),
+        uses_node_proxy(pod),
+        OPEN_PORTS in pod.metadata.annotations,
     )
 
 

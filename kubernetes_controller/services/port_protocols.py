@@ -8,6 +8,8 @@ import msgspec
 
 from kubernetes_controller.annotation_names import EXPOSED
 from kubernetes_controller.client.objects import Pod, Service, ServicePort
+from kubernetes_controller.pods.container_names import is_injected
+from mesh.services.labels import DEFAULTS
 from mesh.services.validation import HTTPS_PROBE
 
 OPAQUE_PORTS = "config.linkerd.io/opaque-ports"
@@ -66,13 +68,30 @@ def list_likely_http(pod: Pod, inherited: str) -> set[int]:
     declared = [item for container in pod.spec.containers for item in container.ports if item.protocol == "TCP"]
     likely = {item.container_port for item in declared if _suggests_http(item.name, item.container_port)}
     likely.update(_list_probed(pod))
+    return _without_opaque(pod, likely, inherited)
+
+
+def list_unknown_ports(pod: Pod, services: Iterable[Service]) -> set[int]:
+    """Return the TCP ports of a Pod's containers that none of its `services` lists, and whose protocol is unknown."""
+    own = (container for container in pod.spec.containers if not is_injected({"name": container.name}))
+    numbers = {item.container_port for container in own for item in container.ports if item.protocol == "TCP"}
+    targets = (port.target_port or port.port for service in services for port in service.spec.ports)
+    numbers -= {pod.resolve_port(str(target)) for target in targets}
+    if DEFAULTS in pod.metadata.labels:
+        numbers -= list_likely_http(pod, "")
+    return _without_opaque(pod, numbers, "")
+
+
+def _without_opaque(pod: Pod, numbers: set[int], inherited: str) -> set[int]:
+    """Return those of a Pod's ports for which neither a container nor Linkerd's list names another protocol."""
     opaque = pod.metadata.annotations.get(OPAQUE_PORTS, inherited)
     others = {
         item.container_port
-        for item in declared
-        if port_protocol(ServicePort(item.name)) == "tcp" or is_listed(opaque, [item.name])
+        for container in pod.spec.containers
+        for item in container.ports
+        if item.protocol == "TCP" and (port_protocol(ServicePort(item.name)) == "tcp" or is_listed(opaque, [item.name]))
     }
-    return {number for number in likely - others - {0} if not is_listed(opaque, [number])}
+    return {number for number in numbers - others - {0} if not is_listed(opaque, [number])}
 
 
 def _suggests_http(name: str, *numbers: int) -> bool:

@@ -74,7 +74,7 @@ def label_problem(pod: Pod, settings: PodSettings) -> str:
         other = labels.setdefault(metadata_key(label), label)
         if _list_labels(pod)[other] != value:
             return f"its labels {other} and {label} differ, but are one key in the catalog, so policies could miss it"
-    excess = len({*_compose_metadata(pod, settings, ""), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
+    excess = len({*compose_metadata(pod, settings, ""), MAIN_SERVICE, CONTAINER_PORTS}) - MAX_PAIRS
     if excess > 0:
         return f"it has {excess} more labels and service-meta annotations than fit into the catalog for policies to see"
     if pairs_problem({CONTAINER_PORTS: _container_ports(pod)}):
@@ -82,7 +82,7 @@ def label_problem(pod: Pod, settings: PodSettings) -> str:
     return ""
 
 
-def _compose_metadata(pod: Pod, settings: PodSettings, service: str) -> dict[str, str]:
+def compose_metadata(pod: Pod, settings: PodSettings, service: str) -> dict[str, str]:
     """Return a Pod's labels with its other metadata; a label that this overrides stays visible to policies."""
     labels = {metadata_key(label): value for label, value in _list_labels(pod).items()}
     others = {**settings.meta, **origin_metadata(service, pod)}
@@ -108,7 +108,7 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
     number = [*settings.additional_services].index(name) + 1 if name in settings.additional_services else 0
     if number:  # It has a proxy of its own. Upstreams and metrics belong to the first one.
         settings = msgspec.structs.replace(settings, upstreams=(), metrics_port=0)
-    meta = _compose_metadata(pod, settings, membership.kubernetes_service or name)
+    meta = compose_metadata(pod, settings, membership.kubernetes_service or name)
     meta.pop(MAIN_SERVICE, None)
     meta.pop(CONTAINER_PORTS, None)
     if named_ports := _container_ports(pod):

@@ -72,6 +72,12 @@ def lend_tls(external: ExternalHost, port: ExternalPort, is_home: Callable[[str]
     )
 
 
+def describe_plain_calls(external: ExternalHost, port: int) -> str:
+    """Return what is said about a proxy that cannot apply the TLS that a host lends to all namespaces."""
+    reason = f"under allow-any, the TLS of {external.owner} applies only to the Pods that lictor has injected"
+    return f"calls to {external.host}:{port} are in plain text: {reason}, and that have no connect-service-port"
+
+
 def parse_network(text: str) -> Network | None:
     """Parse an address or a CIDR block; None for anything else."""
     try:

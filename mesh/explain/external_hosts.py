@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries.external_hosts import ALL_NAMESPACES, NONE, UNSUPPORTED_TLS, covers, lend_tls
+from mesh.entries.external_hosts import ALL_NAMESPACES, NONE, UNSUPPORTED_TLS, covers, describe_plain_calls, lend_tls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.naming import split_label
@@ -53,8 +53,12 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
             return service
     if scope.passes_through or any(scope.visible_ports(item) for _, item in covering):
         lent = [call for _, item in covering for call in _list_lent_tls(item, hosts, scope, proxy)]
-        encrypted = {number for number, _ in lent}
-        _check_tls(name, [tls for _, tls in lent], findings)
+        if scope.passes_through and not has_pod_address(proxy):
+            for external, number, _ in lent:
+                findings.warn("host-without-tls", f"At {call.source}, {describe_plain_calls(external, number)}")
+            lent = []
+        encrypted = {number for _, number, _ in lent}
+        _check_tls(name, [tls for _, _, tls in lent], findings)
         text = f"Calls of {call.source} to {name} go to the address that it dials; no route or rule applies to them"
         if encrypted:
             text += f", except that those to port {', '.join(map(str, sorted(encrypted)))} get TLS"
@@ -69,8 +73,8 @@ def resolve_host(call: Call, cluster: Cluster, findings: Findings) -> ServiceRef
 
 def _list_lent_tls(
     external: ExternalHost, hosts: Hosts, scope: EgressFilter, proxy: NodeService
-) -> Iterator[tuple[int, ExternalTLS]]:
-    """Yield the ports at which a proxy calls another namespace's host with that namespace's TLS, and that TLS."""
+) -> Iterator[tuple[ExternalHost, int, ExternalTLS]]:
+    """Yield another namespace's host with each port at which that namespace lends TLS to a proxy, and that TLS."""
     is_home = home_of(proxy).__eq__
     own = (
         port for item in hosts.by_service.values() if is_binding(item, is_home) for port in scope.visible_ports(item)
@@ -79,8 +83,8 @@ def _list_lent_tls(
     for port in scope.visible_ports(external):
         if port.number in taken or (tls := lend_tls(external, port, is_home)) is None:
             continue
-        if not scope.passes_through or (tls.lent_to == ALL_NAMESPACES and has_pod_address(proxy)):
-            yield port.number, tls
+        if not scope.passes_through or tls.lent_to == ALL_NAMESPACES:
+            yield external, port.number, tls
 
 
 def _check_tls(host: str, settings: Sequence[ExternalTLS], findings: Findings) -> None:

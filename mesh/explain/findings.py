@@ -110,6 +110,7 @@ ADVICE = {
     "host-unknown": "Write a ServiceEntry for it, or check the name.",
     "host-not-visible": "Check exportTo of its ServiceEntry, and the egress hosts of the caller's Sidecar.",
     "host-tls-unsupported": "The status of its DestinationRule or BackendTLSPolicy names the field.",
+    "host-without-tls": "Write the ServiceEntry and its rule in the caller's namespace, or in istio-system.",
     "host-unseen": "Try it where the caller runs: curl -v ADDRESS",
     # The called instances
     "destination-unknown": "Register the service, or check the name.",

@@ -84,6 +84,9 @@ def check_proxy(
             findings.hidden("envoy-refuses", text)  # Its name does not tell which services it leads to.
         else:
             findings.warn("envoy-refuses", text)
+    is_explained = failures or state.refused or state.closed_ports or NOT_SERVED.startswith(state.sync_reason)
+    if state.sync_state == SyncState.REJECTING and not is_explained:  # As at the proxy of a node.
+        findings.warn("envoy-refuses", f"The proxy {proxy_id} lacks a change{describe_reason(state)}")
     for problem in state.problems or ():
         if problem in failures or (failures and problem.startswith(MODULE_PROBLEM)):
             continue

@@ -94,6 +94,8 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> _Resolved:
                 document.note(target.field, reason, DENIES_MORE)
     if parsed.selector.labels and plugin.guards_requests and document.names.is_applied() and not document.is_earlier:
         plugin = msgspec.structs.replace(plugin, reads_other_ports=True)
+    elif plugin.guards_requests and scope.services and not parsed.selector.targets and document.names.is_applied():
+        document.note("", "does not run at a port that no Service lists, unless the Pod's manifest suggests HTTP there")
     if plugin.protocol == "http" and any(item.listener == "outbound" for item in plugin.match or ()):
         document.note(
             "spec.match", "sees the calls of its Pods only to ports that declare HTTP, or that a route makes HTTP"
@@ -102,7 +104,18 @@ def _resolve(document: Document, draft: Draft, parsed: _Parsed) -> _Resolved:
     policy = WorkloadPolicyConfigEntry(envoy_extensions=[extension])
     if (plugin.url or plugin.lua) and document.names.in_kubernetes and document.reference.namespace != ISTIO_ROOT:
         policy = mark_entry(policy)
+        if scope.gateways:
+            _note_gateways(document, plugin)
     return _Resolved(ResolvedPolicies([(scope, policy)]), _choose_http_ports(document, scope, plugin))
+
+
+def _note_gateways(document: Document, plugin: Plugin) -> None:
+    """Report what a tenant's plugin does to the gateways that it selects."""
+    reason = f"cannot run in gateways, which run only the code of {ISTIO_ROOT}"
+    if plugin.on_failure == "open":
+        document.note("", f"{reason}, so their calls pass without it")
+    else:
+        document.note("", f"{reason}, so they refuse the calls that it is for", DENIES_MORE)
 
 
 def _emit(document: Document, draft: Draft, resolved: _Resolved) -> None:

@@ -19,6 +19,7 @@ from mesh.entries.external_hosts import (
     TLS_STRENGTHS,
     Network,
     covers,
+    describe_plain_calls,
     find_tls,
     lend_tls,
     parse_network,
@@ -176,8 +177,10 @@ class EgressChains:
         ]
         foreign.sort(key=lambda call: -TLS_STRENGTHS[call.tls.mode])  # No namespace weakens what another lends.
         if self._scope.passes_through:
-            has_detection = has_pod_address(draft.service)
-            lent = [call for call in foreign if call.tls.lent_to == ALL_NAMESPACES and has_detection]
+            lent = [call for call in foreign if call.tls.lent_to == ALL_NAMESPACES]
+            if not has_pod_address(draft.service):  # Its Envoy may lack internal listeners.
+                self._report_plain_calls(lent)
+                lent = []
             self._add_beside_passthrough(lent, mesh_ports)
         else:
             self._open_hosts(foreign, mesh_ports)
@@ -268,6 +271,13 @@ class EgressChains:
         if is_http and chain is not None and not chain.has_router:
             dependency = msgspec.structs.replace(dependency, port="")
         return chain_traffic(draft, dependency, self._trust_domain, UpstreamOptions(dialed=port.number))
+
+    def _report_plain_calls(self, lent: Sequence[ExternalCall]) -> None:
+        """Report the hosts whose lent TLS the proxy cannot apply, unless it has a definition of its own for them."""
+        for call in lent:
+            claims = self._ports.get(call.port.number)
+            if claims is None or not any(covers(name, call.host.host) for name in claims.domains):
+                self._draft.add_problem(describe_plain_calls(call.host, call.port.number))
 
     def _add_beside_passthrough(self, lent: Sequence[ExternalCall], mesh_ports: Set[int]) -> None:
         """Add the hosts with lent TLS where all connections pass, and keep those to Kubernetes' Services passing."""

@@ -327,7 +327,8 @@ def test_a_plugin_for_some_pods_makes_their_undeclared_ports_speak_http(spec: st
 @pytest.mark.parametrize("namespace", ["shop", "istio-system"])
 def test_a_plugin_for_a_namespace_names_the_ports_whose_requests_it_may_miss(namespace: str) -> None:
     found = compile_offline([service("shop/web", 5000), wasm_plugin(f"{namespace}/a", "")])
-    assert ["may miss the requests to shop/web:5000" in problem.reason for problem in found.problems] == [True]
+    general, named = (problem.reason for problem in found.problems)
+    assert "a port that no Service lists" in general and "may miss the requests to shop/web:5000" in named
     assert not [key for key in found.entries if key.kind == "service-defaults" and found.entries[key].protocol]
 
 

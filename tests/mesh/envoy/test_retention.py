@@ -13,16 +13,17 @@ from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
-from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
+from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all, describe_admissions, find_allowed
 from mesh.envoy.retention.excess import list_excessive
 from mesh.envoy.retention.guards import encode_empty_table
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.retention.table_marks import find_marked
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
+from mesh.requests import WeightedCluster
 from mesh.signatures import Signer
 from mesh.snapshot.draft import PodServices
-from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, ServerTls
+from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, ServerTls, TcpProxy
 from model.scoped_ids import ScopedID
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
@@ -285,6 +286,28 @@ async def test_a_plugin_for_a_pods_other_ports_ends_the_connections_that_would_p
     plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ReadsOtherPorts": True, "Match": match}}
     await envoy.update(Kind="workload-policy", Name="pod", EnvoyExtensions=[plugin])
     assert before not in envoy.chains("public")
+
+
+async def test_a_new_service_ends_no_connection_that_passes_the_pods_plugin_already():
+    envoy = await start(proxy={"Config": {"pod_address": {}}})
+    envoy.proxy = replace(envoy.proxy, address="10.1.0.5")
+    envoy.pod = PodServices(ScopedID(envoy.proxy.id, ""), envoy.proxy)
+    plugin = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ReadsOtherPorts": True}}
+    await envoy.update(Kind="workload-policy", Name="pod", EnvoyExtensions=[plugin])
+    (before,) = (chain for chain in envoy.chains("public") if b"any-port" in chain[1])
+    admin = await envoy.sidecar("admin", LocalServicePort=5000, Config={"pod_address": {}})
+    envoy.pod = envoy.pod._replace(further=(replace(admin, address="10.1.0.5"),))
+    await envoy.update()
+    assert before in envoy.chains("public") and any(b"5000" in chain[1] for chain in envoy.chains("public"))
+
+
+def test_a_connection_to_a_pod_outlives_the_service_whose_chain_it_has_taken():
+    def describe(service):
+        chain = FilterChain(TcpProxy((WeightedCluster(service),), sends_port=True), service, pods=service)
+        return describe_admissions(Listener("out", "", 1, "outbound", (chain,), redirected=True), {}, {}, ())[0]
+
+    layout = ListenerLayout("", "", 1, (("new", describe("new")),), can_retire=True, is_counted=True)
+    assert find_allowed([("old", describe("old"))], layout)[0].keys() == {"old"}
 
 
 @pytest.mark.parametrize("has_plugin", [False, True])

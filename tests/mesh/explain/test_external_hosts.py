@@ -48,6 +48,16 @@ def test_tls_that_cannot_be_held_is_a_fault(world: World, owner: str) -> None:
     assert problems(world.explain(destination="api.example")) == {"host-tls-unsupported"}
 
 
+def test_a_caller_that_gets_no_lent_tls_is_warned(world: World) -> None:
+    world.write(Kind="mesh", Name="mesh")
+    ports = [{"Number": 80, "Protocol": "http", "Resolution": "none"}]
+    external = {"Host": "api.example", "Owner": "b", "Ports": ports, "TLS": [{"Mode": "simple", "LentTo": "all"}]}
+    world.write(Kind="terminating-gateway", Name="egress", Services=[{"Name": "api", "External": external}])
+    assert "api.example:80 are in plain text" in said(world.explain(destination="api.example"), "host-without-tls").text
+    world.change("client-1-sidecar-proxy", proxy={"config": {"pod_address": {}}})
+    assert "port 80 get TLS" in said(world.explain(destination="api.example"), "host-unseen").text
+
+
 def test_a_host_behind_a_gateway_is_explained_as_its_service(world: World) -> None:
     define(world, "a")
     world.write(Kind="terminating-gateway", Name="exit", Services=[{"Name": "old"}])

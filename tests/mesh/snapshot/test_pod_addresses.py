@@ -20,7 +20,9 @@ from model.structs.catalog import EnvoyExtension, ServiceRef
 from tests.mesh.snapshot.world import TAIL, World, cluster, listener
 
 
-async def add_pod(world, name, address, services, annotations=(), opaque="", replaces=("istio",), **container):
+async def add_pod(
+    world, name, address, services, annotations=(), opaque="", replaces=("istio",), handover=(), **container
+):
     """Register a Pod that some Services select, each with its ports."""
     notes = {f"{PREFIX}connect-inject": "true", f"{PREFIX}transparent-proxy": "true", **dict(annotations)}
     raw = {
@@ -34,6 +36,7 @@ async def add_pod(world, name, address, services, annotations=(), opaque="", rep
     settings, proxies = parse_annotations(pod), []
     memberships = choose_memberships(pod, settings, selections, lambda _: True, lambda _: False, opaque=opaque)
     for membership in assign_roles(pod, memberships):
+        membership = membership._replace(handover=tuple(("", name) for name in handover))
         for body in pod_registrations(pod, settings, membership).values():
             registered = await world.register("n1", "10.0.0.1", **body["Service"])
         proxies.append(registered)
@@ -69,6 +72,33 @@ async def test_a_pods_address_leads_to_its_main_service_at_the_proxys_port():
     assert chain.proxy.clusters[0].cluster == target.name and target.port == 20000
     await world.write(Kind="proxy-defaults", Name="global", TransparentProxy={"DialedDirectly": True})
     assert (await list_called(world, client))[1]["10.1.0.2"] == chain
+
+
+@pytest.mark.parametrize("handover", [("admin", "web"), ("web", "admin")])
+async def test_in_a_handover_callers_have_chains_for_both_services_and_accept_both_certificates(handover):
+    world = World()
+    client = await add_pod(world, "client", "10.1.0.1", {"client": []})
+    web = await add_pod(world, "web", "10.1.0.2", {"web": [{"port": 80}], "admin": [{"port": 90}]}, handover=handover)
+    assert {chain.tls.certificate for chain in (await list_ports(world, web))[1].values()} == {handover[0]}
+    snapshot, called = await list_called(world, client)
+    assert called["10.1.0.2"].pods == f"pods~{handover[0]}.{TAIL}"
+    for name in (f"pods~{service}.{TAIL}" for service in handover):
+        assert [chain.pod_ip_versions for chain in listener(snapshot, "outbound").chains if chain.pods == name] == [
+            (4,)
+        ]
+        assert [uri.rpartition("/")[2] for uri in cluster(snapshot, name).tls.identities] == ["admin", "web"]
+    on_host = await world.compose(await world.sidecar("shop", Mode="transparent"))
+    (chain,) = (item for item in listener(on_host, "outbound").chains if "10.1.0.2" in item.addresses)
+    assert chain.proxy.clusters[0].cluster == called["10.1.0.2"].pods
+
+
+async def test_only_the_controller_can_begin_a_handover():
+    world = World()
+    client = await add_pod(world, "client", "10.1.0.1", {"client": []})
+    await add_pod(world, "web", "10.1.0.2", {"web": [{"port": 80}]})
+    proxy = {"DestinationServiceName": "thief", "Config": {"pod_address": {"handover": ["thief", "web"]}}}
+    await world.register("n2", "10.1.0.2", Service="thief-proxy", Kind="connect-proxy", Port=20000, Proxy=proxy)
+    assert (await list_called(world, client))[1]["10.1.0.2"].pods == f"pods~web.{TAIL}"
 
 
 async def test_another_pod_changes_one_table_and_no_listener():

@@ -17,6 +17,7 @@ from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import compile_offline
+from kubernetes_controller.documents.pod_remarks import LEAVES_PLAIN_TEXT
 from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS, group_by_class
 from kubernetes_controller.gateways.objects import CONTROLLER
 from kubernetes_controller.other_meshes import switches, takeover
@@ -192,7 +193,9 @@ def _check_linkerd_http(workloads: Sequence[Workload]) -> Iterator[Finding]:
 
 def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) -> Iterator[Finding]:
     """Translate the mesh's documents as the controller would, once the workloads have their proxies."""
-    injection = Injection(image="", servers="", replaces=switches.MESHES, defaults=Defaults(inject=True))
+    injection = Injection(
+        image="", servers="", replaces=switches.MESHES, defaults=Defaults(inject=True, proxies="both")
+    )
     pods = (admit(workload.raw, injection, workload.namespace)[0] or workload.raw for workload in workloads)
     others = [item for item in objects if item.get("kind") != "Pod"]
     everything = [*others, *({**pod, "apiVersion": "v1", "kind": "Pod"} for pod in pods)]
@@ -200,7 +203,7 @@ def _check_documents(objects: Sequence[_Object], workloads: Sequence[Workload]) 
     for problem in dict.fromkeys(compiled.problems):
         is_lost = problem.document.kind in _RESTRICTING or problem.field.endswith(".rootNamespace")
         is_lost |= problem.reason == gateways.NOT_RUN
-        is_lost |= problem.reason.startswith(MAY_MISS_REQUESTS)
+        is_lost |= problem.reason.startswith((MAY_MISS_REQUESTS, LEAVES_PLAIN_TEXT))
         level = MUST if is_lost or problem.refused or problem.code == DENIES_MORE else DIFFERS
         yield Finding(level, str(problem.document), f"{problem.field} {problem.reason}".strip())
     for item in objects:

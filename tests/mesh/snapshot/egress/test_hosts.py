@@ -121,6 +121,14 @@ async def test_in_place_of_istio_all_pods_use_another_namespaces_tls(world: Worl
     assert called(snapshot, "*").name == PASSTHROUGH_HTTP_CLUSTER
 
 
+async def test_a_proxy_that_cannot_apply_lent_tls_says_so(world: World) -> None:
+    await world.write(Kind="mesh")
+    await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())
+    snapshot = await world.compose(await world.sidecar("shop", Mode="transparent"))
+    assert [text.partition(": ")[0] for text in snapshot.problems] == ["calls to api.example:80 are in plain text"]
+    assert not (await pod(world, "prod")).problems
+
+
 @pytest.mark.parametrize("exports", ["[.]", "[., prod]"])
 async def test_tls_is_lent_only_where_its_rule_is_exported(world: World, exports: str) -> None:
     await world.write(Kind="mesh")
