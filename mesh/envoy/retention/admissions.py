@@ -18,7 +18,6 @@ from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, Route
 from mesh.snapshot.revocations import Revocations, find_revoked, list_verifiers
 
 _CLOSED = "closed"
-_TO_PODS = "to pods"
 _OPEN = Authorization("", "", plain=True)
 
 
@@ -142,10 +141,10 @@ def _describe_outbound(
     elif isinstance(proxy, TcpProxy) and proxy.clusters:
         cluster = clusters.get(proxy.clusters[0].cluster)
         is_external = cluster is not None and not (cluster.tls and cluster.tls.mesh) and not cluster.failover
+        if proxy.sends_port and cluster is not None and cluster.tls is not None:
+            purposes += cluster.tls.identities  # In a handover, those of the service to which a Pod's address passes.
     else:
         return Admission(purposes, guards=(_CLOSED,), is_delegated=True)
-    if isinstance(proxy, TcpProxy) and proxy.sends_port:  # A Pod's address may pass to another of its services.
-        purposes += (_TO_PODS,)
     if not is_external:
         return Admission(purposes, isinstance(proxy, HttpProxy), is_delegated=True)
     fallbacks = []

@@ -162,6 +162,8 @@ def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set
         if name in names and name in contents:
             successor, (encoded, guards) = allowed[name], contents[name]
             # A chain for TCP contains its rules. One for HTTP shares the routes, and so the rules, of its successor.
-            admission = successor if own.is_http and successor.is_http else own
+            # One without rules follows its successor through later changes.
+            has_no_rules = own.is_delegated and successor.is_delegated
+            admission = successor if own.is_http == successor.is_http and (own.is_http or has_no_rules) else own
             retired.append(RetiredChain(name, admission, encoded, own.is_http != successor.is_http, guards))
     return retired

@@ -168,8 +168,7 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         return
     tls = main.chains[0].tls
     assert tls is not None
-    holders = [item.draft for item in services if (item.draft.service.destination,) == list_handover(draft.service)[:1]]
-    certificate = _label((holders[0] if holders else draft).service)
+    certificate = _choose_address_certificate(services)
     chains = {port.number: port.chain for service in reversed(services) for port in reversed(service.ports)}
     chains.pop(0, None)
     others = TcpProxy(
@@ -188,6 +187,14 @@ def _compose_address_chains(services: Sequence[_Service]) -> Iterator[FilterChai
         own_tls = msgspec.structs.replace(chain.tls or tls, certificate=certificate, alpn=())
         name = ANY_PORT if number == OTHER_PORT else str(number)
         yield FilterChain(chain.proxy, POD_ADDRESS_STATS, own_tls, server_names=(name,))
+
+
+def _choose_address_certificate(services: Sequence[_Service]) -> str:
+    """Return the certificate for calls to the Pod's address: the main service's, unless a handover names another."""
+    main = services[0].draft.service
+    holder = next(iter(list_handover(main)), main.destination)
+    proxies = (service.draft.service for service in services)
+    return _label(next((proxy for proxy in proxies if proxy.destination == holder), main))
 
 
 def _add_other_ports_cluster(draft: Draft) -> tuple[WeightedCluster]:

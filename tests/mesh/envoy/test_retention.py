@@ -13,17 +13,16 @@ from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET
 from mesh.envoy.retention import state
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, admits_all, describe_admissions, find_allowed
+from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
 from mesh.envoy.retention.excess import list_excessive
 from mesh.envoy.retention.guards import encode_empty_table
 from mesh.envoy.retention.history import LONG_DRAIN, MIN_CHAINS, UNUSED_AFTER, ChainHistory
 from mesh.envoy.retention.table_marks import find_marked
 from mesh.envoy.shared_envoy import rename_resources
 from mesh.envoy.translate import translate_snapshot
-from mesh.requests import WeightedCluster
 from mesh.signatures import Signer
 from mesh.snapshot.draft import PodServices
-from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, ServerTls, TcpProxy
+from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, ServerTls
 from model.scoped_ids import ScopedID
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.snapshot.world import World
@@ -301,13 +300,29 @@ async def test_a_new_service_ends_no_connection_that_passes_the_pods_plugin_alre
     assert before in envoy.chains("public") and any(b"5000" in chain[1] for chain in envoy.chains("public"))
 
 
-def test_a_connection_to_a_pod_outlives_the_service_whose_chain_it_has_taken():
-    def describe(service):
-        chain = FilterChain(TcpProxy((WeightedCluster(service),), sends_port=True), service, pods=service)
-        return describe_admissions(Listener("out", "", 1, "outbound", (chain,), redirected=True), {}, {}, ())[0]
+async def test_a_connection_to_a_pod_outlives_its_service_only_through_handovers():
+    async def register(name, *handover):
+        proxy = {"DestinationServiceName": name, "Config": {"pod_address": {"handover": list(handover)}}}
+        meta = {"synthetic-node": "true", "k8s-main-service": "true"}
+        await envoy.register("pods", "10.1.0.5", ID=name, Service=f"{name}-proxy", **common, Proxy=proxy, Meta=meta)
 
-    layout = ListenerLayout("", "", 1, (("new", describe("new")),), can_retire=True, is_counted=True)
-    assert find_allowed([("old", describe("old"))], layout)[0].keys() == {"old"}
+    envoy = await start(proxy={"Mode": "transparent", "Config": {"pod_address": {}}})
+    envoy.default_allow, common = True, {"Kind": "connect-proxy", "Port": 20000, "Address": "10.1.0.5"}
+    await register("first")
+    await envoy.update()
+    (before,) = (chain for chain in envoy.chains("outbound_listener:127") if b"pods~first" in chain[1])
+    for earlier, later in (("first", "second"), ("second", "third")):
+        await register(earlier, later, earlier)
+        await register(later, later, earlier)
+        await envoy.update()
+        await envoy.server.call("Catalog.Deregister", node="pods", service_id=earlier)
+        await register(later)
+        await envoy.update()
+        assert before in envoy.chains()
+    await register("unrelated")
+    await envoy.server.call("Catalog.Deregister", node="pods", service_id="third")
+    await envoy.update()
+    assert before not in envoy.chains()
 
 
 @pytest.mark.parametrize("has_plugin", [False, True])
