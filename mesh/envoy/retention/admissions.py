@@ -142,7 +142,8 @@ def _describe_outbound(
         cluster = clusters.get(proxy.clusters[0].cluster)
         is_external = cluster is not None and not (cluster.tls and cluster.tls.mesh) and not cluster.failover
         if proxy.sends_port and cluster is not None and cluster.tls is not None:
-            purposes += cluster.tls.identities  # In a handover, those of the service to which a Pod's address passes.
+            # In a handover, these include the identity of the service to which a Pod's address passes.
+            purposes = *cluster.tls.identities, *purposes
     else:
         return Admission(purposes, guards=(_CLOSED,), is_delegated=True)
     if not is_external:
