@@ -17,6 +17,7 @@ from mesh import naming
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import FILTER, LISTENER, ROOTS, SECRET, Resource, Resources, with_resources, with_version
 from mesh.envoy.retention.excess import ListenerRules
+from mesh.extensions.plugins import LACKS_CODE
 from mesh.proxy_code import NOT_SERVED
 from mesh.services.central_defaults import defaults_name
 from mesh.snapshot.parts import Snapshot
@@ -97,7 +98,9 @@ class _Link:
     def _find_rejection(self) -> str:
         if NOT_SERVED in self.stream.translation_problems(self.label):
             return NOT_SERVED
+        snapshot = self.stream.snapshots.get(self.label)
         plugins = self.stream.list_failed_plugins(self.owner)
+        plugins += (text for text in (snapshot.problems if snapshot is not None else ()) if text.endswith(LACKS_CODE))
         for kind, reason in self.stream.problems.items():
             if kind == FILTER and plugins:
                 continue

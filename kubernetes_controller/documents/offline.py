@@ -1,6 +1,6 @@
 """What the controller and the servers would make of some Kubernetes objects, without a cluster. Pure."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -17,6 +17,7 @@ from kubernetes_controller.gateways.certificates import CertificateChecks
 from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS
 from kubernetes_controller.gateways.objects import ConfigMap, Secret
 from kubernetes_controller.namespaces import Mirroring, NamespaceMap
+from kubernetes_controller.pods.standalone import is_in_mesh
 from kubernetes_controller.services.backends import Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.compiler import compile_entries
@@ -63,7 +64,8 @@ def compile_offline(
     ingresses.sort(key=lambda item: item.metadata.creation_timestamp)
     binder = GatewayBinder(services, labels_of, checks, lambda: inherited_classes, home)
     binding = binder.bind([*resources, *ingresses], True)
-    meshed, namespace_map = _AssumedServices(services), NamespaceMap(mirroring)
+    pods = list(_Index(objects, Pod, problems))
+    meshed, namespace_map = _AssumedServices(services, _list_outside(pods, home)), NamespaceMap(mirroring)
     gateways = binding, Backends(home, meshed)
     own = namespaces.get(("", home))
     cluster = ClusterState(
@@ -71,7 +73,7 @@ def compile_offline(
         meshed,
         namespace_map,
         home,
-        pods=list(_Index(objects, Pod, problems)),
+        pods=pods,
         gateways=gateways,
         namespace_objects=list(namespaces),
         replaced=("istio", "linkerd"),
@@ -114,14 +116,14 @@ class _Index(Generic[T]):
 
 
 class _AssumedServices(MeshServices):
-    """Every Service with a selector is in the mesh, and its first port is the default one."""
+    """Every Service with a selector is in the mesh unless its namespace is `outside`; its first port is the default."""
 
-    def __init__(self, services: _Index[Service]) -> None:
+    def __init__(self, services: _Index[Service], outside: Container[str]) -> None:
         super().__init__()
         self._declared = {
             item.metadata.key: [port for port in item.spec.ports if port.protocol == "TCP"]
             for item in services
-            if item.spec.selector
+            if item.spec.selector and item.metadata.namespace not in outside
         }
 
     def name(self, key: Key) -> str:
@@ -129,6 +131,11 @@ class _AssumedServices(MeshServices):
 
     def ports(self, key: Key) -> frozenset[str]:
         return frozenset(port.name for port in self._declared.get(key, [])[1:])
+
+
+def _list_outside(pods: Iterable[Pod], home: str) -> set[str]:
+    """Return the namespaces of lictor and of Kubernetes themselves, unless they have Pods in the mesh."""
+    return {home, "kube-system"} - {pod.metadata.namespace for pod in pods if is_in_mesh(pod)}
 
 
 def _decode(value: Mapping[str, Any], kind: type[Any], problems: list[Problem]) -> Iterator[Any]:

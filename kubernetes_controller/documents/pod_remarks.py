@@ -12,6 +12,7 @@ from kubernetes_controller.pods.workloads import Workloads
 from kubernetes_controller.services.port_protocols import list_unknown_ports
 from kubernetes_controller.services.registrations import compose_metadata
 from mesh.documents.document import DENIES_MORE, Problem
+from mesh.documents.istio.origination import LEAVES_PLAIN_TEXT
 from mesh.documents.istio.plugins import MAY_MISS_REQUESTS
 from mesh.documents.translation import Entry
 from mesh.entries.external_hosts import ALL_NAMESPACES, lend_tls
@@ -22,8 +23,6 @@ from mesh.proxy_code import code_of_entry, is_marked
 from model.structs.config_entries import ExternalHost, ServiceConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
-LEAVES_PLAIN_TEXT = "leaves in plain text the calls to"
-"""The beginning of the remark about Pods that do not get another namespace's TLS."""
 _TLS_KINDS = ("DestinationRule", "BackendTLSPolicy")
 _MAX_NAMES = 5
 _Selecting = WorkloadPolicyConfigEntry | ServiceConfigEntry
@@ -79,7 +78,7 @@ class PodRemarks:
         if not (is_marked(entry.meta) and code_of_entry(entry)):
             return ""
         names = _join(_name(pod) for pod in self._select(entry) if uses_node_proxy(pod))
-        advice = f"give those Pods a sidecar with the annotation {PROXY}: pod"
+        advice = f"for a sidecar, add the annotation {PROXY}: pod to their template"
         return names and f"stops all calls to and from {names}, as a node's proxy runs no code of a tenant: {advice}"
 
     def _describe_missed_ports(self, entry: WorkloadPolicyConfigEntry) -> str:
@@ -107,7 +106,7 @@ class PodRemarks:
         names = _join(
             _name(pod) for pod in self._without_detection if self._borrows_tls(pod.metadata.namespace, external)
         )
-        advice = "copy the ServiceEntry and this document to their namespaces"
+        advice = "copy all documents about the host to their namespaces, also a VirtualService"
         return names and f"{LEAVES_PLAIN_TEXT} {external.host} from {names}, unless they have REGISTRY_ONLY: {advice}"
 
     def _borrows_tls(self, namespace: str, external: ExternalHost) -> bool:

@@ -2,28 +2,33 @@
 
 from collections.abc import Container, Sequence
 
-from kubernetes_controller.services.memberships import DRAIN, OVERLAP, Membership, ServiceKey
+from kubernetes_controller.services.memberships import DRAIN, JOIN_TIMEOUT, OVERLAP, Membership, ServiceKey
 
 
 class AddressHandover:
     """The main services that one Pod has had during the last seconds."""
 
-    __slots__ = ("_began_at", "_earlier", "_holder", "_main", "current")
+    __slots__ = ("_began_at", "_earlier", "_holder", "_main", "current", "joining")
 
     def __init__(self) -> None:
         self.current: list[Membership] = []
         """The memberships to register."""
+        self.joining: tuple[ServiceKey, ...] = ()
+        """The new main service, until the Pod's proxy is prepared for it, even if the Pod is not ready."""
         self._main: Membership | None = None
         self._earlier: dict[ServiceKey, Membership] = {}
         """Empty unless a handover is under way."""
         self._holder: ServiceKey | None = None
         """The earlier service that still has the address."""
         self._began_at = 0.0
+        """When the main service changed, or once the proxy is prepared, when that was learned."""
 
-    def advance(self, memberships: Sequence[Membership], joining: Container[ServiceKey], now: float) -> float | None:
+    def advance(
+        self, memberships: Sequence[Membership], now: float, prepared: Container[ServiceKey] = ()
+    ) -> float | None:
         """Update `current` for the memberships of a transition; returns the seconds until it changes again.
 
-        The handover waits while the Pod is `joining` its main service: until then its proxy lacks that certificate.
+        `prepared` are the services of `joining` that the proxy has acknowledged, and so has the certificates of.
         """
         before, main = self._main, next((item for item in memberships if item.is_main), None)
         self._main = main
@@ -31,12 +36,15 @@ class AddressHandover:
             self._earlier.pop(main.key, None)
             self._earlier[before.key] = before
             self._holder = self._holder or before.key
-            self._began_at = now
-        if main is not None and main.key in joining:
-            self._began_at = now
+            self._began_at, self.joining = now, (main.key,)
+        if main is not None and self.joining:
+            if main.key not in prepared and now < self._began_at + JOIN_TIMEOUT:
+                self.current = self._mark(memberships, main)
+                return self._began_at + JOIN_TIMEOUT - now
+            self._began_at, self.joining = now, ()
         switches_at, ends_at = self._began_at + OVERLAP, self._began_at + OVERLAP + DRAIN
         if main is None or not self._earlier or now >= ends_at:
-            self.current, self._earlier, self._holder = list(memberships), {}, None
+            self.current, self.joining, self._earlier, self._holder = list(memberships), (), {}, None
             return None
         if now >= switches_at:
             self._holder = None

@@ -196,11 +196,13 @@ class PodSync:
         settings = parse_annotations(pod, self._defaults)
         wanted, problems = self._memberships(pod, settings)
         now = asyncio.get_running_loop().time()
-        waits = [transition.advance(wanted, now, self._joins.list_prepared(key), self._joins.services)]
-        waits.append(handover.advance(transition.current, transition.joining, now))
+        prepared = self._joins.list_prepared(key)
+        waits = [transition.advance(wanted, now, prepared, self._joins.services)]
+        waits.append(handover.advance(transition.current, now, prepared))
         if (wait := min(filter(None, waits), default=None)) is not None:
             self.queue.add_after(key, wait)
-        self._joins.begin(key, transition.joining)
+        joining = {*transition.joining, *handover.joining}
+        self._joins.begin(key, joining)
         settings = msgspec.structs.replace(settings, upstreams=tuple(self._place_upstreams(key[0], settings)))
         by_membership = {item: pod_registrations(pod, settings, item) for item in handover.current}
         desired = {name: body for bodies in by_membership.values() for name, body in bodies.items()}
@@ -217,7 +219,7 @@ class PodSync:
                 await self._identities.write_grants()
                 await self.policies.grant(pod)
             await self.catalog.write(source, desired)
-            proxies = {item.key: [*ids][-1] for item, ids in by_membership.items() if item.key in transition.joining}
+            proxies = {item.key: [*ids][-1] for item, ids in by_membership.items() if item.key in joining}
             self._joins.note_written(key, proxies)
             self._report_services(key, before, wanted, by_membership)
         finally:

@@ -9,6 +9,7 @@ from mesh import naming
 from mesh.chains import L7_PROTOCOLS
 from mesh.documents import names
 from mesh.documents.document import Document
+from mesh.documents.routing import Backend
 from mesh.entries.external_hosts import NONE, covers, is_host_name, port_name
 from model.kinds import EntryKind
 from model.structs.config_entries import (
@@ -50,8 +51,8 @@ class ExternalHosts:
         """These add the TLS of rules for the whole mesh, once it is known which namespaces have rules of their own."""
         self.derived: dict[str, tuple[Document, str]] = {}
         """For the service of each result of `derive`, the document that needed it, and the service of its source."""
-        self.routed_ports: dict[tuple[str, int], tuple[Document, list[str]]] = {}
-        """For a service and a port number, the document whose routes lead to the service itself, and to which ports."""
+        self.routed_ports: dict[tuple[str, int], tuple[Document, list[Backend]]] = {}
+        """For a service and a port number, the document with exported routes, and where those lead."""
         self.workloads: dict[str, list[Workload]] = {}
         """By namespace."""
         self.selected: set[Document] = set()

@@ -56,7 +56,7 @@ def lend_tls(external: ExternalHost, port: ExternalPort, is_home: Callable[[str]
     it would choose the receiver.
     """
     secure = next((item for item in external.ports or () if item.number == port.tls_port), port)
-    setting = find_tls(external, secure)
+    setting = find_tls(external, secure, port.tls_subset)
     if port.protocol == TLS or setting.mode == "none" or not setting.lent_to:
         return None
     if setting.export_to and not any(map(is_home, setting.export_to)):

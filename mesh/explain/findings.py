@@ -63,6 +63,10 @@ ADVICE = {
     ),
     "proxy-lacks-namespace-rule": "Register the service with a token whose policy reads it in a namespace block.",
     "proxy-problem": "Correct this setting.",
+    "code-not-allowed": (
+        "Correct or remove the plugin or extension; on Kubernetes, the status of its document names the cause. "
+        "Gateways and shared Envoys run only code from istio-system, or code that was written with mesh:write."
+    ),
     "plugin-failed": (
         "Supply or correct its module or its configuration, or remove the plugin. lictor tries files and failed "
         "downloads again by itself; a module that it has downloaded is replaced only by one at another URL."
@@ -110,7 +114,7 @@ ADVICE = {
     "host-unknown": "Write a ServiceEntry for it, or check the name.",
     "host-not-visible": "Check exportTo of its ServiceEntry, and the egress hosts of the caller's Sidecar.",
     "host-tls-unsupported": "The status of its DestinationRule or BackendTLSPolicy names the field.",
-    "host-without-tls": "Write the ServiceEntry and its rule in the caller's namespace, or in istio-system.",
+    "host-without-tls": "Copy all documents about the host to the caller's namespace, or move them to istio-system.",
     "host-unseen": "Try it where the caller runs: curl -v ADDRESS",
     # The called instances
     "destination-unknown": "Register the service, or check the name.",

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings, Level
-from mesh.extensions.plugins import MAY_REFUSE, MODULE_PROBLEM, REFUSES, REFUSES_ALL, SKIPPED
+from mesh.extensions.plugins import LACKS_CODE, MAY_REFUSE, MODULE_PROBLEM, REFUSES, REFUSES_ALL, SKIPPED
 from mesh.naming import OUTBOUND_LISTENER, PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
 from mesh.snapshot.unapplied_extensions import DENIED
@@ -69,7 +69,8 @@ def check_proxy(
     failures = [problem for problem in state.problems or () if problem.startswith(_PLUGIN_FAILURES)]
     direction = "inbound" if is_inbound and registration.kind == CONNECT_PROXY else "outbound"
     for failure in failures:
-        findings.add(_rate_plugin_failure(failure, direction), "plugin-failed", f"At the proxy {proxy_id}, {failure}")
+        kind = "code-not-allowed" if failure.endswith(LACKS_CODE) else "plugin-failed"
+        findings.add(_rate_plugin_failure(failure, direction), kind, f"At the proxy {proxy_id}, {failure}")
     for kind, reason in (state.refused or {}).items():
         if failures and kind.endswith("TypedExtensionConfig"):
             continue
@@ -104,7 +105,9 @@ def check_proxy(
         text = f"The proxy {proxy_id} has an incomplete configuration: {problem}"
         if service in problem and isinstance(classify(problem), AccessDenied):
             findings.fault(_classify_denial(problem, registration.namespace), text, NAMESPACE=registration.namespace)
-        elif "refuses all requests" in problem or NOT_SERVED.startswith(problem):
+        elif NOT_SERVED.startswith(problem):
+            findings.fault("code-not-allowed", text)
+        elif "refuses all requests" in problem:
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)

@@ -17,6 +17,8 @@ MODULE_PROBLEM = "a plugin's module"
 SKIPPED, MAY_REFUSE, REFUSES_ALL = "a plugin is skipped", "a plugin may refuse calls", "a plugin refuses all calls"
 REFUSES = {direction: f"a plugin refuses {direction} calls" for direction in DIRECTIONS}
 """These begin the problem of a proxy whose plugin does not run, by what that means for calls."""
+LACKS_CODE = "it has no code that this proxy may run"
+"""The end of the problem about a plugin whose document is invalid, or whose code is not allowed."""
 ALL_PORTS = "*"
 """In `Plugin.service_ports`, all ports of the service."""
 _URL = re.compile(r"file:///[!-~]+|https?://(?:[A-Za-z0-9_.-]{1,253}|\[[0-9a-fA-F:]+\])(?::[0-9]{1,5})?(?:/[!-~]*)?")
@@ -122,6 +124,7 @@ class Plugin(Arguments, frozen=True):
         """Return the plugin for proxies that cannot run it."""
         return Plugin(
             match=self.match,
+            name=self.name,
             on_failure=self.on_failure,
             phase=self.phase,
             protocol=self.protocol,

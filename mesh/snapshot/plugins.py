@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from mesh.extensions.plugins import MODULE_PROBLEM, Plugin
+from mesh.extensions.plugins import LACKS_CODE, MODULE_PROBLEM, Plugin
 from mesh.extensions.rules import PLUGIN
 from mesh.snapshot.dependencies import PluginModule
 from mesh.snapshot.draft import Draft, RunningPlugin
@@ -30,7 +30,7 @@ def add_modules(draft: Draft) -> None:
             continue
         plugin = _decode(extension)
         if not (plugin.url or plugin.lua):
-            draft.add_problem(f"{plugin.describe_failure()}: it has no code that this proxy may run")
+            draft.add_problem(f"{plugin.describe_failure()}: {LACKS_CODE}")
         if not plugin.is_pulled or (state := draft.require(_find_source(plugin))) is None:
             continue
         if state.module is not None:

@@ -133,7 +133,7 @@ _FIELDS: dict[LogFormat, dict[type[Wire], tuple[str, ...]]] = {
     },
     LogFormat.RELEASE_0_9: {
         BackendTLS: ("insecure_skip_verify", "http2"),
-        ExternalPort: ("tls_port",),
+        ExternalPort: ("tls_port", "tls_subset"),
         ExternalTLS: ("export_to", "lent_to", "spares_services"),
     },
 }

@@ -414,7 +414,7 @@ class ExternalPort(Wire, frozen=True):
     With the `resolution` none, calls go to the address that was dialed; with static or dns to the `endpoints`, or to
     the host itself. Endpoints with `accounts` (NAMESPACE/NAME) have sidecars, and are called with mutual TLS.
     `export_to` are the namespaces whose sidecars know the port; empty means all.
-    `tls_port` is another port to which the owner's routes lead; other namespaces then use the TLS of that one.
+    `tls_port` and `tls_subset` are where the owner's routes lead; other namespaces then use the TLS of those.
     """
 
     accounts: Annotated[list[str] | None, OMIT] = None
@@ -427,6 +427,7 @@ class ExternalPort(Wire, frozen=True):
     subject_alt_names: Annotated[list[str] | None, OMIT] = None
     target_port: Annotated[int, OMIT] = 0
     tls_port: Annotated[int, Name("TLSPort"), OMIT, WIRE_OMIT] = 0
+    tls_subset: Annotated[str, Name("TLSSubset"), OMIT, WIRE_OMIT] = ""
 
 
 class ExternalTLS(Wire, frozen=True):

@@ -1,6 +1,6 @@
 """The TLS that sidecars open to the hosts of a ServiceEntry, by a DestinationRule or a BackendTLSPolicy."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -10,6 +10,7 @@ from mesh.documents.draft import Draft
 from mesh.documents.external_hosts import is_root
 from mesh.documents.istio.service_entries import note_east_west
 from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.routing import Backend
 from mesh.entries.external_hosts import (
     ALL_NAMESPACES,
     DEPENDENTS,
@@ -21,8 +22,10 @@ from mesh.entries.external_hosts import (
     lend_tls,
     port_name,
 )
-from model.structs.config_entries import ExternalHost, ExternalTLS
+from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
+LEAVES_PLAIN_TEXT = "leaves in plain text the calls to"
+"""The beginning of the remarks about callers that do not get TLS which they would get in Istio."""
 _MODES = {"DISABLE": "none", "SIMPLE": "simple", "ISTIO_MUTUAL": "mesh"}
 _SYSTEM_BUNDLES = ("system", "/etc/ssl/certs/ca-certificates.crt")
 _ONLY_SYSTEM = "has no counterpart other than the authorities of the system"
@@ -206,19 +209,46 @@ def _note_other_namespaces(document: Document, external: ExternalHost, settings:
 
 
 def lend_along_routes(draft: Draft) -> None:
-    """Let other namespaces use the TLS of the port to which a host's routes lead; they do not use the routes."""
-    for (service, number), (document, routed) in draft.external.routed_ports.items():
+    """Let other namespaces use the TLS of the port and subset to which a host's routes lead; they use no routes."""
+    for (service, number), (document, backends) in draft.external.routed_ports.items():
         external = draft.external.by_service[service]
         ports = {port.number: port for port in external.ports or ()}
-        if number not in ports or ports[number].tls_port or find_tls(external, ports[number]).mode != "none":
+        if number not in ports:
             continue
-        by_name = {port_name(item): port for item, port in ports.items()} | {"": next(iter(ports.values()))}
-        targets = (by_name[name] for name in routed if name in by_name)
-        if (secure := next((port for port in targets if find_tls(external, port).lent_to), None)) is not None:
-            ports[number] = msgspec.structs.replace(ports[number], tls_port=secure.number)
+        is_plain = not ports[number].tls_port and find_tls(external, ports[number]).mode == "none"
+        targets = list(_list_encrypted_targets(draft, backends)) if is_plain else []
+        lent = [(port, setting) for host, port, setting in targets if host is external and setting.lent_to]
+        if lent:
+            secure, setting = lent[0]
+            ports[number] = msgspec.structs.replace(ports[number], tls_port=secure.number, tls_subset=setting.subset)
             draft.names = document.names
             with reporting_refusal():
                 draft.add_external_host(document, service, msgspec.structs.replace(external, ports=[*ports.values()]))
+        is_exported = not external.all_namespaces and ports[number].export_to != [external.owner]
+        if is_exported and document.names.replaces("istio"):
+            _note_unfollowed_routes(document, external, loses_tls=bool(targets) and not lent)
+
+
+def _list_encrypted_targets(
+    draft: Draft, backends: Iterable[Backend]
+) -> Iterator[tuple[ExternalHost, ExternalPort, ExternalTLS]]:
+    """Yield the host, the port and the TLS of each backend that is an external host with TLS."""
+    for backend in backends:
+        external = draft.external.by_service.get(backend.service)
+        if external is None or not external.ports:
+            continue
+        by_name = {"": external.ports[0], **{port_name(port.number): port for port in external.ports}}
+        port = by_name.get(backend.port)
+        if port is not None and (setting := find_tls(external, port, backend.subset)).mode != "none":
+            yield external, port, setting
+
+
+def _note_unfollowed_routes(document: Document, external: ExternalHost, loses_tls: bool) -> None:
+    """Report that other namespaces do not follow a host's routes, as they would in Istio."""
+    callers = f"{external.host} from other namespaces than {external.owner}"
+    advice = f"move all documents about the host to {ISTIO_ROOT}, or set exportTo ['.']"
+    effect = LEAVES_PLAIN_TEXT if loses_tls else "does not route the calls to"
+    document.note("", f"{effect} {callers}: {advice}")
 
 
 def inherit_tls(draft: Draft) -> None:

@@ -163,17 +163,19 @@ def _choose_http_ports(document: Document, scope: PolicyTargets, plugin: Plugin)
     """
     if not plugin.guards_requests:
         return []
-    namespace = document.reference.namespace
-    undeclared = document.names.undeclared_ports("" if namespace == ISTIO_ROOT else namespace)
+    reach = "" if document.reference.namespace == ISTIO_ROOT else document.reference.namespace
+    undeclared = document.names.undeclared_ports(reach)
     ports = [item for item in _select_ports(document, scope, undeclared) if _is_matched(document, item, plugin)]
     if scope.selects and not document.is_earlier:
         if ports:
             advice = "give those that carry another protocol the appProtocol tcp"
             document.note("", f"makes the undeclared ports {_describe_ports(ports)} speak HTTP: {advice}")
         return ports
-    if unread := [item for item in ports if not _find_request_protocol(document, item)]:
-        places = _describe_ports(unread)
-        document.note("", f"{MAY_MISS_REQUESTS} {places}: give each of these ports the appProtocol http or tcp")
+    in_mesh = set(document.names.services(reach))
+    unread = (item for item in ports if (item.namespace, item.name) in in_mesh)
+    if places := _describe_ports([item for item in unread if not _find_request_protocol(document, item)]):
+        advice = "give each of these ports the appProtocol http or tcp"
+        document.note("", f"{MAY_MISS_REQUESTS} {places}, or make other protocols fail there: {advice}")
     return []
 
 

@@ -332,6 +332,12 @@ def test_a_plugin_for_a_namespace_names_the_ports_whose_requests_it_may_miss(nam
     assert not [key for key in found.entries if key.kind == "service-defaults" and found.entries[key].protocol]
 
 
+def test_a_plugin_for_the_mesh_names_no_service_outside_it() -> None:
+    services = [service(f"{namespace}/web", 5000) for namespace in ("lictor", "kube-system", "shop")]
+    problems = compile_offline([*services, wasm_plugin("istio-system/a", "")]).problems
+    assert any("requests to shop/web:5000, or make other protocols fail" in problem.reason for problem in problems)
+
+
 @pytest.mark.parametrize(("match", "expected"), [("", ["*"]), ("match: [{ports: [{number: 81}]}]", ["p81"])])
 def test_a_plugin_for_a_service_is_for_the_ports_of_that_service(match: str, expected: list[str]) -> None:
     plugin = wasm_plugin("shop/a", f"targetRefs: [{{kind: Service, name: web}}], {match}")

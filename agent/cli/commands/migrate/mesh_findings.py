@@ -17,7 +17,6 @@ from kubernetes_controller.client.objects import Metadata, Pod, Resource
 from kubernetes_controller.documents import linkerd_defaults
 from kubernetes_controller.documents.definitions import is_watched
 from kubernetes_controller.documents.offline import compile_offline
-from kubernetes_controller.documents.pod_remarks import LEAVES_PLAIN_TEXT
 from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLASS, group_by_class
 from kubernetes_controller.gateways.objects import CONTROLLER
 from kubernetes_controller.other_meshes import switches, takeover
@@ -29,6 +28,7 @@ from kubernetes_controller.pods.resources import pod_amounts
 from kubernetes_controller.pods.transparency import forbidding_level
 from mesh.documents.document import DENIES_MORE
 from mesh.documents.istio import gateways, mesh_config
+from mesh.documents.istio.origination import LEAVES_PLAIN_TEXT
 from mesh.documents.istio.plugins import MAY_MISS_REQUESTS
 from mesh.documents.names import ISTIO_ROOT
 from mesh.services.labels import DEFAULT_INBOUND_POLICY

@@ -160,10 +160,10 @@ def _add_mesh_routes(
 
 
 def _record_routed_ports(document: Document, draft: Draft, service: str, routes: Mapping[int, Sequence[Route]]) -> None:
-    """Remember to which of its own ports the routes of an external host lead, for `lend_along_routes`."""
+    """Remember where the routes of an external host lead, for `lend_along_routes`."""
     for number, at_port in routes.items():
-        ports = [backend.port for route in at_port for backend in route.backends if backend.service == service]
-        draft.external.routed_ports[service, number] = document, ports
+        backends = [backend for route in at_port for backend in route.backends]
+        draft.external.routed_ports[service, number] = document, backends
 
 
 def _http_ports(

@@ -138,17 +138,29 @@ async def test_tls_is_lent_only_where_its_rule_is_exported(world: World, exports
     assert not outside_chains(await pod(world, "other")) and called(await pod(world, "team")).tls
 
 
-async def test_tls_is_lent_for_a_port_whose_route_leads_to_one_with_tls(world: World) -> None:
+@pytest.mark.parametrize("subset", ["", "secure"])
+async def test_tls_is_lent_for_a_port_whose_route_leads_to_one_with_tls(world: World, subset: str) -> None:
     await world.write(Kind="mesh")
     entry = api("team", "resolution: DNS", f"{HTTP}, {{number: 443, name: https, protocol: HTTPS}}")
     route = "{match: [{port: 80}], route: [{destination: {host: api.example, port: {number: 443}}}]}"
     policy = "{portLevelSettings: [{port: {number: 443}, tls: {mode: SIMPLE}}]}"
+    rule = f"trafficPolicy: {policy}"
+    if subset:
+        route, rule = route.replace("host:", f"subset: {subset}, host:"), f"subsets: [{{name: {subset}, {rule}}}]"
     documents = document("VirtualService", "team", f"hosts: [api.example], http: [{route}]")
-    documents += document("DestinationRule", "team", f"host: api.example, trafficPolicy: {policy}")
-    await world.write_documents(entry + documents, ReplacingIstio())
+    documents += document("DestinationRule", "team", f"host: api.example, {rule}")
+    await world.write_documents(entry + documents, ReplacingIstio(), "does not route the calls to api.example")
     snapshot = await pod(world, "prod")
     assert (called(snapshot).port, called(snapshot).tls.server_name) == (443, "api.example")
     assert list(outside_chains(snapshot)) == [(80,)]
+
+
+async def test_a_route_to_another_host_with_tls_says_that_other_namespaces_stay_plain(world: World) -> None:
+    entry = api("team", "resolution: DNS").replace("api.example", "api.example, old.example")
+    route = document(
+        "VirtualService", "team", "hosts: [old.example], http: [{route: [{destination: {host: api.example}}]}]"
+    )
+    await world.write_documents(entry + tls_rule() + route, ReplacingIstio(), "leaves in plain text the calls to old.")
 
 
 async def test_lent_tls_takes_no_address_of_a_service(world: World) -> None:
