@@ -8,6 +8,7 @@ from model.kinds import EntryKind
 from model.names import EntryKey
 from model.store.watches import Watch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryResponse
+from server.endpoints.mesh.entry_rights import require_read
 from server.query.authorizer import authorizer, scope
 from server.query.context import Context
 from server.query.registry import read
@@ -17,7 +18,8 @@ from server.query.registry import read
 def get_manual(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> ConfigEntryResponse:
     """Return the manual part of an entry. One to which documents from files contribute is manual as a whole."""
     authorizer(context, args).require("acl", "write")  # As for a snapshot.
-    namespace, _ = scope(context, args, args.namespace, may_be_any=True)
+    namespace, authz = scope(context, args, args.namespace, may_be_any=True)
+    require_read(authz, args.kind, args.name, namespace)
     store, key = context.fsm.store, EntryKey(args.kind, args.name, namespace)
     entry, index = store.config_entries.get(key.kind, key.name, watch, namespace)
     if entry is None or not (text := store.metadata.value(record_key(key))):
