@@ -156,7 +156,7 @@ async def test_tls_is_lent_for_a_port_whose_route_leads_to_one_with_tls(world: W
 
 
 async def test_a_route_to_another_host_with_tls_says_that_other_namespaces_stay_plain(world: World) -> None:
-    entry = api("team", "resolution: DNS").replace("api.example", "api.example, old.example")
+    entry = api("team", "resolution: DNS") + api("team", "resolution: DNS", host="old.example", name="old")
     route = document(
         "VirtualService", "team", "hosts: [old.example], http: [{route: [{destination: {host: api.example}}]}]"
     )
