@@ -1,6 +1,9 @@
 """Names the Pods at which a document cannot have its effect. Only the controller knows what their proxies are. Pure."""
 
+import contextlib
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import chain
 
 from kubernetes_controller.annotation_names import OPEN_PORTS, PROXY, TRANSPARENT_STATUS
 from kubernetes_controller.client.objects import Pod, Service
@@ -17,9 +20,11 @@ from mesh.documents.istio.plugins import MAY_MISS_REQUESTS
 from mesh.documents.translation import Entry
 from mesh.entries.external_hosts import ALL_NAMESPACES, lend_tls
 from mesh.extensions.plugins import Plugin
-from mesh.extensions.rules import PLUGIN, decode_arguments
+from mesh.extensions.rules import PLUGIN
 from mesh.policies.selection import ANY_POD, Workload, selects
 from mesh.proxy_code import code_of_entry, is_marked
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
+from model.namespaces import Stored
 from model.structs.config_entries import ExternalHost, ServiceConfigEntry, TerminatingGatewayConfigEntry
 from model.structs.workload_policy import WorkloadPolicyConfigEntry
 
@@ -59,19 +64,24 @@ class PodRemarks:
         for reason in filter(None, map(self._describe_plain_callers, _list_hosts(entry))):
             yield from (Problem(document, "", reason) for document in entry.documents if document.kind in _TLS_KINDS)
 
-    def _select(self, entry: _Selecting) -> Iterator[Pod]:
-        """Yield the Pods that an entry is for, once for each of their services."""
-        is_everywhere = isinstance(entry, WorkloadPolicyConfigEntry) and entry.selector.all_namespaces
+    @cached_property
+    def _selectable(self) -> dict[Stored, list[tuple[Workload, Pod]]]:
+        """The Pods as selectors see them, once for each of their services, by lictor's namespace."""
+        result: dict[Stored, list[tuple[Workload, Pod]]] = {}
         for namespace, workloads in self._workloads.by_namespace.items():
             target = self._namespaces.target(namespace)
-            for service, pod in workloads if is_everywhere or target == entry.namespace else ():
-                if isinstance(entry, ServiceConfigEntry):
-                    is_selected = service == entry.name
-                else:
-                    meta = compose_metadata(pod, parse_annotations(pod), service)
-                    is_selected = selects(entry, Workload(service, target, meta))
-                if is_selected:
-                    yield pod
+            for service, pod in workloads:
+                meta = compose_metadata(pod, parse_annotations(pod), service)
+                result.setdefault(target, []).append((Workload(service, target, meta), pod))
+        return result
+
+    def _select(self, entry: _Selecting) -> Iterator[Pod]:
+        """Return the Pods that an entry is for."""
+        own = self._selectable.get(entry.namespace, [])
+        if isinstance(entry, ServiceConfigEntry):
+            return (pod for workload, pod in own if workload.name == entry.name)
+        candidates = chain.from_iterable(self._selectable.values()) if entry.selector.all_namespaces else own
+        return (pod for workload, pod in candidates if selects(entry, workload))
 
     def _describe_unserved(self, entry: _Selecting) -> str:
         """Return the remark about the Pods that lose their node's proxy by an entry's code, or ""."""
@@ -83,9 +93,8 @@ class PodRemarks:
 
     def _describe_missed_ports(self, entry: WorkloadPolicyConfigEntry) -> str:
         """Return the remark about the ports of containers at which a plugin for many services does not run, or ""."""
-        extension = next((item for item in entry.envoy_extensions or () if item.name == PLUGIN), None)
-        plugin = decode_arguments(extension) if extension is not None else None
-        if not isinstance(plugin, Plugin) or not plugin.guards_requests:
+        plugin = _find_plugin(entry)
+        if plugin is None or not plugin.guards_requests:
             return ""
         if plugin.reads_other_ports or entry.selector.services:
             return ""
@@ -116,6 +125,14 @@ class PodRemarks:
         ports = (port for port in external.ports or () if not port.export_to or namespace in port.export_to)
         settings = (lend_tls(external, port, namespace.__eq__) for port in ports)
         return any(setting is not None and setting.lent_to == ALL_NAMESPACES for setting in settings)
+
+
+def _find_plugin(entry: WorkloadPolicyConfigEntry) -> Plugin | None:
+    for extension in entry.envoy_extensions or ():
+        if extension.name == PLUGIN:
+            with contextlib.suppress(WeakError):  # The servers refuse such an entry, and say why.
+                return decode_ignoring_unknown(Plugin, extension.arguments)
+    return None
 
 
 def _list_hosts(entry: Entry) -> list[ExternalHost]:
