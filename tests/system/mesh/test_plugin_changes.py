@@ -157,6 +157,13 @@ def test_a_download_that_is_cut_short_is_repeated(world):
     world.expect_recovery(419)
 
 
+def test_a_plugin_without_code_is_named(world):
+    world.write({"Name": "empty"})
+    world.settles(500, 503)
+    world.expect_named("empty")
+    assert "Correct or remove the plugin" in world.agent.cli("explain", "shop", "web").stdout
+
+
 def test_a_broken_module_of_consuls_extension_is_named(world, tmp_path):
     (file := tmp_path / "cut.wasm").write_bytes(teapot_module()[:40])
     config = {"VmConfig": {"Code": {"Local": {"Filename": str(file)}}}}
