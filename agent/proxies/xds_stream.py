@@ -434,7 +434,7 @@ class DeltaXdsStream:
                 resources = links.add_tickets(resources)
                 self._closed = links.list_closed(has_snapshots=True) or _NO_NAMES
             undecided = source.undecided
-            is_undecided = _match_owners(undecided, weakref.proxy(self.history)) if undecided else is_never_undecided
+            is_undecided = _match_owners(undecided, self.history) if undecided else is_never_undecided
             if closed := self._closed:
                 listeners = {name: item for name, item in resources[LISTENER].items() if name not in closed}
                 resources, is_undecided = {**resources, LISTENER: listeners}, _except(closed, is_undecided)
@@ -664,6 +664,7 @@ def _except(names: Set[str], is_undecided: Callable[[str], bool]) -> Callable[[s
 def _match_owners(proxies: Collection[str], history: "ChainHistory") -> Callable[[str], bool]:
     """Return a function that tells whether the resource with a name may belong to one of some proxies."""
     owners = frozenset(map(naming.owner_name, proxies))
+    history = weakref.proxy(history)  # Its stream holds the result.
 
     def is_undecided(name: str) -> bool:
         owner = naming.owner_of(name)

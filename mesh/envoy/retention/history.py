@@ -190,7 +190,7 @@ class ChainHistory:
 
     __slots__ = (
         *("_delta", "_epochs", "_has_counted", "_is_provisional", "_listeners", "_marked_tables", "_plain"),
-        *("_reported_at", "_unanswered", "_unread", "_key", "_presented", "_removed", "_signer"),
+        *("_reported_at", "_unanswered", "_unread", "_key", "_presented", "_removed", "_signer", "__weakref__"),
     )
 
     def __init__(self, delta: DeltaStream, signer: Signer) -> None:

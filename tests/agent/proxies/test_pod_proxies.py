@@ -13,9 +13,12 @@ import pytest
 from agent.proxies import pod_proxies as module
 from agent.proxies.pod_proxies import PodProxiesStream, PodSnapshotSource
 from agent.proxies.snapshot_handle import ProxySnapshotHandle
+from agent.proxies.xds_stream import _match_owners
 from eventloop.timeouts import Timeouts
-from mesh import pod_proxies
+from mesh import naming, pod_proxies
+from mesh.envoy.delta.stream import DeltaStream
 from mesh.pod_proxies import Network, PodProxy
+from mesh.signatures import Signer
 from model.errors import ACLNotFound, NoLeader, RpcError
 from model.scoped_ids import ScopedID
 from tests.mesh.snapshot.world import World
@@ -177,6 +180,14 @@ async def test_changes_to_many_pods_are_batched(monkeypatch: pytest.MonkeyPatch)
             await asyncio.sleep(0)
     assert served == [stream]
     stream.on_close()
+
+
+def test_an_undecided_pod_keeps_only_its_own_resources():
+    history = pytest.importorskip("mesh.envoy.retention.history", reason="needs the extra `envoy`")
+    chains = history.ChainHistory(DeltaStream("a"), Signer(b"key"))
+    is_undecided = _match_owners(["web"], chains)
+    names = (naming.owned_name(naming.owner_name(name), "public_listener") for name in ("web", "shop"))
+    assert list(map(is_undecided, names)) == [True, False]
 
 
 DEEP = b'P[{"x":' + b"[" * 100_000
