@@ -25,6 +25,7 @@ from mesh.exports import EXPORTS, consuming_peers, without_namespaces
 from mesh.intentions import PLAIN_CALLERS
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.sameness import expand_exports
+from mesh.services.pod_addresses import has_pod_address
 from mesh.services.ports import find_port_number
 from mesh.services.sleep import is_sleeping, is_stand_in
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
@@ -391,7 +392,8 @@ class _Destination(NamedTuple):
         proxy = service.proxy
         if is_stand_in(service):
             return
-        if not proxy.local_service_socket_path and not proxy.local_service_port:
+        has_port = bool(proxy.local_service_socket_path or proxy.local_service_port)
+        if not has_port and not has_pod_address(service):
             findings.fault("sidecar-without-port", f"{service.id} has no port for its service")
             return
         node = row.node.node if row.node is not None else ""
@@ -411,7 +413,12 @@ class _Destination(NamedTuple):
                 own = 0
             name = proxy.destination_service_name
             report_inbound_timeout(name, own, self.timeout, self.way.default_timeout, findings)
-        if not findings.has_fault and not is_sleeping(row.checks):
+        if not has_port:
+            text = (
+                f"{service.id} has no Service, so calls reach it only at the address of its Pod, which was not tested"
+            )
+            findings.hidden("service-unseen", text, ADDRESS=f"{service.address}:PORT")
+        elif not findings.has_fault and not is_sleeping(row.checks):
             _check_ports(service, report, self.way.port, self.protocol == UDP, findings)
 
 

@@ -65,7 +65,8 @@ ADVICE = {
     "proxy-problem": "Correct this setting.",
     "code-not-allowed": (
         "Correct or remove the plugin or extension; on Kubernetes, the status of its document names the cause. "
-        "Gateways and shared Envoys run only code from istio-system, or code that was written with mesh:write."
+        "Gateways and shared Envoys run only code from istio-system, or code that was written with mesh:write; "
+        "a Pod gets a sidecar of its own with the annotation lictor.io/proxy: pod."
     ),
     "plugin-failed": (
         "Supply or correct its module or its configuration, or remove the plugin. lictor tries files and failed "

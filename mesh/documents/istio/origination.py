@@ -246,7 +246,7 @@ def _list_encrypted_targets(
 def _note_unfollowed_routes(document: Document, external: ExternalHost, loses_tls: bool) -> None:
     """Report that other namespaces do not follow a host's routes, as they would in Istio."""
     callers = f"{external.host} from other namespaces than {external.owner}"
-    advice = f"move all documents about the host to {ISTIO_ROOT}, or set exportTo ['.']"
+    advice = f"move all documents about the host to {ISTIO_ROOT}, or set exportTo ['.'] if no other namespace calls it"
     effect = LEAVES_PLAIN_TEXT if loses_tls else "does not route the calls to"
     document.note("", f"{effect} {callers}: {advice}")
 

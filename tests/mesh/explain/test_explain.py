@@ -416,6 +416,12 @@ FAULTS = {
     "a sidecar that does not know its service": Fault(
         lambda w: w.change(DB, proxy={"local_service_port": 0}), "sidecar-without-port"
     ),
+    "a Pod without a Service": Fault(
+        lambda w: w.change(DB, proxy={"local_service_port": 0, "config": {"pod_address": {}}}),
+        "service-unseen",
+        "unknown",
+        "only at the address of its Pod",
+    ),
     "a firewall": Fault(lambda w: w.closed.update({21000: "i/o timeout"}), "port-unreachable", text="i/o timeout"),
     "nobody behind the sidecar": Fault(
         lambda w: w.closed.update({8080: "connection refused"}), "service-not-listening", text="127.0.0.1:8080"
