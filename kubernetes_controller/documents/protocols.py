@@ -9,12 +9,12 @@ from typing import Any
 
 from http_client.api.protocol import ApiError
 from kubernetes_controller.client.informer import Index
-from kubernetes_controller.client.objects import Pod, Service, ServicePort
+from kubernetes_controller.client.objects import Pod, Service
 from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.context import ControllerContext
 from kubernetes_controller.namespace_keeper import NamespaceKeeper
 from kubernetes_controller.pods.identities import ServiceOwners
-from kubernetes_controller.services.port_protocols import OPAQUE_PORTS, is_opaque, port_protocol
+from kubernetes_controller.services.port_protocols import OPAQUE_PORTS, declared_protocol
 from kubernetes_controller.services.sync import ServiceSync
 from mesh.naming import service_label
 from mesh.services.ports import MAX_PORTS, is_port_name
@@ -35,11 +35,8 @@ def declare_protocols(
     one of its `pods` lists, or else those in its namespace's list `opaque`.
     """
     selected = [pod for pod in pods if service.spec.selector.items() <= pod.metadata.labels.items()]
-
-    def protocol_of(port: ServicePort) -> str:
-        return "tcp" if is_opaque(service, port, opaque, selected) else port_protocol(port) or "tcp"
-
-    protocols = {port.name: protocol_of(port) for port in service.spec.ports if port.protocol == "TCP"}
+    tcp_ports = (port for port in service.spec.ports if port.protocol == "TCP")
+    protocols = {port.name: declared_protocol(service, port, opaque, selected) for port in tcp_ports}
     if set(protocols.values()) <= {"tcp"}:
         return {}
     defaults = {protocol for name, protocol in protocols.items() if name not in named}

@@ -7,7 +7,12 @@ from msgspec.structs import replace
 
 from kubernetes_controller.client.objects import EndpointHints, Pod, Service, ServicePort
 from kubernetes_controller.pods.annotations import PodSettings
-from kubernetes_controller.services.port_protocols import declares_no_http, is_undeclared, list_likely_http
+from kubernetes_controller.services.port_protocols import (
+    declared_protocol,
+    declares_no_http,
+    is_undeclared,
+    list_likely_http,
+)
 from mesh.services.ports import MAX_PORTS
 from mesh.services.service_steering import NO_STEERING, InstanceSteering
 
@@ -69,6 +74,8 @@ class Membership(NamedTuple):
     steering: InstanceSteering = NO_STEERING
     non_http: tuple[int, ...] = ()
     """The Pod's ports for which its Service declares another protocol than HTTP."""
+    protocols: tuple[str, ...] = ()
+    """What its Service declares for each of the `ports`; empty where that has no effect."""
     handover: tuple[ServiceKey, ...] = ()
     """See `mesh.services.pod_addresses`."""
 
@@ -140,6 +147,10 @@ def choose_memberships(
         undeclared = tuple(number for port, number in targets if is_undeclared(service, port, number, opaque, pod))
         non_http = tuple(number for port, number in targets if declares_no_http(service, port, opaque, pod))
         membership = Membership(name, ports, service.metadata.name, service.spec.cluster_ip, is_ready, selection.zone)
+        declared = {
+            item.port: declared_protocol(service, item, opaque, [pod]) for item, _ in targets if item.protocol == "TCP"
+        }
+        membership = membership._replace(protocols=tuple(declared.get(port.service_port, "tcp") for port in ports))
         steering = compose_steering(service, selection.hints, pod)
         memberships.append(membership._replace(undeclared=undeclared, steering=steering, non_http=non_http))
     if settings.service and not memberships:

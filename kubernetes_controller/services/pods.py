@@ -278,10 +278,14 @@ class PodSync:
             if self._informers.services.get((namespace, name)) is not None:
                 # It calls as that service, but must not get calls: the Service does not select it.
                 allowed[0] = allowed[0]._replace(is_ready=False)
+        if not self._map.is_mirrored(namespace):  # See `kubernetes_controller.documents.protocols`.
+            allowed = [item._replace(protocols=()) for item in allowed]
         target, *others = self._map.targets(namespace)
         members = [item._replace(namespace=target) for item in assign_roles(pod, allowed, opaque)]
         copies = [
-            item._replace(namespace=other, is_main=False, has_addresses=False) for other in others for item in members
+            item._replace(namespace=other, is_main=False, has_addresses=False, protocols=())
+            for other in others
+            for item in members
         ]
         return members + copies, problems
 

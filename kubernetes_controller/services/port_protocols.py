@@ -106,6 +106,11 @@ def _list_probed(pod: Pod) -> Iterator[int]:
         yield from (port for port in ports if isinstance(port, int))
 
 
+def declared_protocol(service: Service, port: ServicePort, inherited: str, pods: Iterable[Pod]) -> str:
+    """Return the protocol of a Service's port for the mesh: TCP if it declares none, or is opaque."""
+    return "tcp" if is_opaque(service, port, inherited, pods) else port_protocol(port) or "tcp"
+
+
 def declares_no_http(service: Service, port: ServicePort, inherited: str, pod: Pod) -> bool:
     """Return whether a port declares another protocol than HTTP."""
     return port.protocol != "TCP" or port_protocol(port) == "tcp" or is_opaque(service, port, inherited, [pod])

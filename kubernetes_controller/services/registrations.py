@@ -16,6 +16,7 @@ from kubernetes_controller.services.memberships import Membership
 from mesh.naming import service_label
 from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
 from mesh.services import pod_addresses
+from mesh.services.central_defaults import DECLARED_PROTOCOLS, OTHER_PORTS
 from mesh.services.labels import (
     ACCOUNT,
     CONTAINER_PORTS,
@@ -125,6 +126,9 @@ def pod_registrations(pod: Pod, settings: PodSettings, membership: Membership) -
         proxy["Config"][UNPRIVILEGED] = True  # It is registered with the controller's token, not with the Pod's.
     if ports:
         proxy |= {"LocalServiceAddress": "127.0.0.1", "LocalServicePort": ports[0].number}
+    if set(membership.protocols) - {"tcp"}:
+        names = OTHER_PORTS, *(port.name.lower() for port in ports[1:])
+        proxy["Config"][DECLARED_PROTOCOLS] = dict(zip(names, membership.protocols, strict=True))
     if membership.steering != NO_STEERING:
         proxy["Config"][STEERING] = msgspec.json.decode(msgspec.json.encode(membership.steering))
     if settings.metrics_port:

@@ -4,7 +4,7 @@ This module reads the layers; `mesh.services.layers` says how they combine.
 An upstream is in its proxy's namespace unless it names another; without `has_namespaces` that name has no effect.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -234,10 +234,27 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse, has_nam
         upstreams += [
             _create_central_upstream(key, config, proxy, common) for key, config in configs.items() if key not in listed
         ]
-    config = merge_config(PROXY_CONFIG, {Layer.CENTRAL: defaults.proxy_config, Layer.PROXY: proxy.config})
+    own = dict(proxy.config or {})
+    central = _with_declared(defaults.proxy_config or {}, own.pop(DECLARED_PROTOCOLS, None))
+    config = merge_config(PROXY_CONFIG, {Layer.CENTRAL: central, Layer.PROXY: own})
     merged = msgspec.structs.replace(proxy, **fields, config=config or None, upstreams=upstreams or proxy.upstreams)
     service = msgspec.structs.replace(service, proxy=merged)
     return mark_service(service) if is_marked(defaults.meta) else service
+
+
+def _with_declared(central: Mapping[str, Any], declared: object) -> Mapping[str, Any]:
+    """Return a proxy's central `Config` with the protocols that its registration declares, unless an entry does.
+
+    The entry for a Kubernetes Service is not written and deleted together with the registrations of its Pods. A port
+    must not carry TCP in between: its requests would get past plugins, and keep a forged `x-forwarded-client-cert`.
+    """
+    if DECLARED_PROTOCOLS in central or not isinstance(declared, dict):
+        return central
+    if central.get("protocol"):
+        return {**central, DECLARED_PROTOCOLS: declared}
+    ports = {name: protocol for name, protocol in declared.items() if name != OTHER_PORTS}
+    settings = {"protocol": declared.get(OTHER_PORTS), PORT_PROTOCOLS: ports | (central.get(PORT_PROTOCOLS) or {})}
+    return {**central, **_without_empty(**settings), DECLARED_PROTOCOLS: declared}
 
 
 def _create_central_upstream(

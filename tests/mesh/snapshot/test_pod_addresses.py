@@ -92,6 +92,25 @@ async def test_in_a_handover_callers_have_chains_for_both_services_and_accept_bo
     assert chain.proxy.clusters[0].cluster == called["10.1.0.2"].pods
 
 
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ({}, [True, False, True]),
+        ({"Protocol": "tcp"}, [False, False, False]),
+        ({"Ports": [{"Name": "db", "Protocol": "http"}]}, [True, True, True]),
+        ({"Declared": {"Protocol": "tcp", "Ports": [{"Name": "grpc", "Protocol": "grpc"}]}}, [False, False, True]),
+    ],
+)
+async def test_a_port_has_the_protocol_of_its_service_even_without_an_entry(entry, expected):
+    world = World()
+    ports = {"http": 5000, "db": 5001, "grpc": 5002}
+    web = await add_pod(world, "web", "10.1.0.2", {"web": [{"name": x, "port": port} for x, port in ports.items()]})
+    if entry:
+        await world.write(Kind="service-defaults", Name="web", **entry)
+    _, chains = await list_ports(world, web)
+    assert [isinstance(chains[str(port)].proxy, HttpProxy) for port in ports.values()] == expected
+
+
 async def test_only_the_controller_can_begin_a_handover():
     world = World()
     client = await add_pod(world, "client", "10.1.0.1", {"client": []})
