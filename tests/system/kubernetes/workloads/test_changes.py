@@ -53,7 +53,8 @@ def test_a_tenants_plugin_that_stops_a_pod_is_named_everywhere(namespace):
     namespace.apply("script")
     namespace.until(lambda: f"stops all calls to and from {namespace.name}/web" in read_status(), "a status")
     namespace.expect(list_rejecting, ["web"])
-    explanation = namespace.lictor("explain", f"-namespace={namespace.name}", "client", "web", check=False)
-    assert "code that was written without mesh:write" in explanation
+    # As the caller: once its probes have failed, the Pod is no instance that calls would reach.
+    words = "explain", f"-namespace={namespace.name}", "web", "client"
+    namespace.until(lambda: "written without mesh:write" in namespace.lictor(*words, check=False), "an explanation")
     namespace.kubectl("delete", "trafficextension", "script")
-    namespace.expect_answers("client", "web/")
+    namespace.until(lambda: namespace.call("client", "web/") == {"200": 10}, "answers")
