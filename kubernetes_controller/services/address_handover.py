@@ -10,8 +10,9 @@ class AddressHandover:
 
     __slots__ = ("_began_at", "_earlier", "_holder", "_main", "current", "joining")
 
-    def __init__(self) -> None:
-        self.current: list[Membership] = []
+    def __init__(self, inherited: Sequence[Membership] = (), now: float = 0.0) -> None:
+        """Begin with what the previous leader has registered."""
+        self.current = list(inherited)
         """The memberships to register."""
         self.joining: tuple[ServiceKey, ...] = ()
         """The new main service, until the Pod's proxy is prepared for it, even if the Pod is not ready."""
@@ -22,6 +23,22 @@ class AddressHandover:
         """The earlier service that still has the address."""
         self._began_at = 0.0
         """When the main service changed, or once the proxy is prepared, when that was learned."""
+        self._resume(now)
+
+    def _resume(self, now: float) -> None:
+        """Repeat the step that `current` shows. The previous leader may have written only a part of it."""
+        by_key = {item.key: item._replace(handover=()) for item in self.current}
+        latest = min(self.current, key=lambda item: (not item.handover, not item.is_main), default=None)
+        if latest is None or not (latest.handover or latest.is_main):
+            return
+        holder = latest.handover[0] if latest.handover else latest.key
+        main = self._main = by_key.get(latest.key if latest.is_main else holder)
+        if main is None:
+            return
+        self._earlier = {key: by_key[key] for key in latest.handover if key in by_key and key != main.key}
+        self._began_at = now - OVERLAP
+        if holder in self._earlier:
+            self._holder, self._began_at, self.joining = holder, now, (main.key,)
 
     def advance(
         self, memberships: Sequence[Membership], now: float, prepared: Container[ServiceKey] = ()

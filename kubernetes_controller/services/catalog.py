@@ -19,6 +19,7 @@ from kubernetes_controller.client.signal import Signal
 from kubernetes_controller.services.registrations import ID, SOURCE, Registrations
 from mesh.naming import service_label, split_label
 from mesh.services.labels import SYNTHETIC
+from model.kinds import PASSING
 from model.namespaces import ANY_NAMESPACE
 
 log = logging.getLogger("lictor.kubernetes")
@@ -145,9 +146,9 @@ class CatalogWriter:
     def _everywhere(self) -> dict[str, str]:
         return {"ns": ANY_NAMESPACE} if self._has_namespaces() else {}
 
-    async def read(self) -> None:
-        """Read our registrations from the catalog. Raises ApiError."""
-        before, digests = dict(self._written_digests), dict[ID, str]()
+    async def read(self) -> dict[ID, bool]:
+        """Read which of our registrations the catalog has; returns whether each is ready. Raises ApiError."""
+        before, digests, readiness = dict(self._written_digests), dict[ID, str](), dict[ID, bool]()
         for meta in (f"{SYNTHETIC}:true", f"{SOURCE}:kubernetes"):
             for node in await self._cluster.get("/v1/catalog/nodes", **{"node-meta": meta}) or ():
                 name = node["Node"]
@@ -155,7 +156,8 @@ class CatalogWriter:
                     # consul-k8s and the controllers of other clusters register their services in the same way.
                     notes = check["Notes"]
                     if check["ServiceID"] and (notes.startswith(self._note_prefix) or _LEGACY_NOTE.fullmatch(notes)):
-                        digests[name, service_label(check["ServiceID"], check.get("Namespace", ""))] = notes
+                        key = name, service_label(check["ServiceID"], check.get("Namespace", ""))
+                        digests[key], readiness[key] = notes, check["Status"] == PASSING
         for key in before.keys() | self._written_digests.keys():
             current = self._written_digests.get(key)
             if current is None and key in before:
@@ -163,6 +165,12 @@ class CatalogWriter:
             elif current is not None and current != before.get(key):
                 digests[key] = current  # Written during the catalog read, which may have missed it.
         self._written_digests = digests
+        return readiness
+
+    async def read_services(self, node: str) -> list[dict[str, Any]]:
+        """Return the services of a node, whoever has registered them. Raises ApiError."""
+        listing = await self._cluster.get(join_path("/v1/catalog/node-services", node), **self._everywhere())
+        return (listing and listing["Services"]) or []
 
     async def repair(self) -> None:
         """Remove stale registrations, and requeue the sources of missing ones. Raises ApiError."""

@@ -227,15 +227,17 @@ def _name_ports(pod: Pod, ports: Sequence[PodPort]) -> tuple[PodPort, ...]:
 class MembershipTransition:
     """Staggers changes to a running Pod's memberships: its proxy and its callers do not learn them at once."""
 
-    __slots__ = ("_changed_at", "current", "joining")
+    __slots__ = ("_changed_at", "_is_inherited", "current", "joining")
 
-    def __init__(self) -> None:
-        self.current: list[Membership] = []
+    def __init__(self, inherited: Sequence[Membership] = (), now: float = 0.0) -> None:
+        """Begin with what the previous leader has registered. Where that is not ready, the Pod may join or drain."""
+        self.current = [item._replace(handover=()) for item in inherited]
         """What was last returned."""
         self.joining: tuple[ServiceKey, ...] = ()
         """The services whose calls the Pod does not get yet, because its proxy is not prepared for them."""
-        self._changed_at: dict[tuple[str, str, str], float] = {}
+        self._changed_at = {("left", *item.key): now - OVERLAP for item in inherited if not item.is_ready}
         """When a membership began, ended or lost its addresses, for as long as that matters."""
+        self._is_inherited = bool(inherited)
 
     def advance(
         self,
@@ -277,6 +279,8 @@ class MembershipTransition:
             key = item.key
             old = before.pop(key, None)
             has_joined = is_serving if old is None else old.only_calls and bool(item.kubernetes_service)
+            if self._is_inherited and old is not None and item.is_ready and not old.is_ready:
+                has_joined = True
             if key not in prepared and is_recent("joined", key, JOIN_TIMEOUT, has_joined):
                 self.joining += (key,)
                 item = item._replace(is_ready=False)
@@ -287,4 +291,5 @@ class MembershipTransition:
             self.current.append(item)
         for rest in filter(None, map(leave, before.values())) if wanted else ():
             self.current.append(rest._replace(is_main=False, is_direct=False))
+        self._is_inherited = False
         return min(waits, default=None)

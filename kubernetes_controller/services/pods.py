@@ -22,6 +22,7 @@ from kubernetes_controller.pods.tokens import PodTokens
 from kubernetes_controller.pods.transparency import describe_exception
 from kubernetes_controller.services.address_handover import AddressHandover
 from kubernetes_controller.services.catalog import CatalogWriter, RegistrationSource
+from kubernetes_controller.services.inheritance import read_memberships
 from kubernetes_controller.services.joins import JoinTracker
 from kubernetes_controller.services.memberships import (
     Membership,
@@ -67,6 +68,8 @@ class PodSync:
         self.mesh_services = MeshServices()
         self._transitions: dict[Key, tuple[str, MembershipTransition, AddressHandover]] = {}
         """With the UID of the Pod."""
+        self._inherited: dict[str, list[Membership]] = {}
+        """By UID, what the previous leader has registered, until a Pod is registered again."""
         self._joins = JoinTracker(context)
         keeper.has_joining_pods = self._joins.has_pods_in
         self.problems: dict[Key, str] = {}
@@ -81,7 +84,7 @@ class PodSync:
         self._pods: dict[str, dict[str, Pod]] = {}
         """The Pods in the mesh, by namespace and name."""
         self._by_address: dict[Key, str] = {}
-        steps = self.catalog.read, self.policies.refresh, tokens.find_unlinked, self._wait_for_stand_ins
+        steps = self._read_catalog, self.policies.refresh, tokens.find_unlinked, self._wait_for_stand_ins
         self.queue = context.reconciler.add("registering the Pod", self._register, after=steps)
         self.queue.watch(informers.accounts, self._account_changed)
         self.queue.watch(informers.services, self._service_changed)
@@ -96,6 +99,11 @@ class PodSync:
     def mark_stand_ins_known(self) -> None:
         """Let the sync begin. Any earlier, it would remove the stand-ins of the previous leader as stale."""
         self._knows_stand_ins.set()
+
+    async def _read_catalog(self) -> None:
+        registered = await read_memberships(self.catalog)
+        uids = (pod.metadata.uid for pod in self._informers.pods if standalone.is_in_mesh(pod))
+        self._inherited = {uid: registered[uid] for uid in uids if uid in registered}
 
     async def _wait_for_stand_ins(self) -> None:
         with contextlib.suppress(TimeoutError):
@@ -184,18 +192,19 @@ class PodSync:
         uid, transition, handover = self._transitions.pop(key, ("", MembershipTransition(), AddressHandover()))
         before = handover.current
         self.problems.pop(key, None)
-        if pod is None or (not before and self._awaits_endpoint(pod)):
+        inherited = self._inherited.pop(pod.metadata.uid, []) if pod is not None else []
+        if pod is None or (not (before or inherited) and self._awaits_endpoint(pod)):
             self._report_services(key, before, [], {})
             self.policies.release(key)
             self._joins.note_written(key, {})
             await self.catalog.write(source, {})
             return
+        now = asyncio.get_running_loop().time()
         if uid != pod.metadata.uid:
-            transition, handover = MembershipTransition(), AddressHandover()
+            transition, handover = MembershipTransition(inherited, now), AddressHandover(inherited, now)
         self._transitions[key] = pod.metadata.uid, transition, handover
         settings = parse_annotations(pod, self._defaults)
         wanted, problems = self._memberships(pod, settings)
-        now = asyncio.get_running_loop().time()
         prepared = self._joins.list_prepared(key)
         waits = [transition.advance(wanted, now, prepared, self._joins.services)]
         waits.append(handover.advance(transition.current, now, prepared))

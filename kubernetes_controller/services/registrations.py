@@ -33,6 +33,7 @@ from mesh.services.labels import (
 from mesh.services.metadata import MAX_PAIRS, pairs_problem
 from mesh.services.native import GRPC_NATIVE
 from mesh.services.service_steering import NO_STEERING, STEERING
+from mesh.services.unproxied_pods import SERVICE_NAME
 from mesh.snapshot.settings import CONNECT_FROM_LOCALHOST, Settings
 from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
@@ -207,7 +208,7 @@ def origin_metadata(service: str, pod: Pod) -> dict[str, str]:
         "pod-name": pod.metadata.name,
         POD_UID: pod.metadata.uid,
         WORKLOAD: pod.workload,
-        "k8s-service-name": service,
+        SERVICE_NAME: service,
         KUBERNETES_NAMESPACE: pod.metadata.namespace,
         ACCOUNT: pod.spec.service_account_name,
         "managed-by": MANAGER,

@@ -49,6 +49,12 @@ class ProxyServers:
             self.empty.add("web")
 
     async def get(self, path: str, **query: Any) -> Any:
+        if path == "/v1/catalog/nodes":
+            return [{"Node": "n-virtual"}]
+        if path.startswith("/v1/health/node/"):
+            return [body["Check"] for body in self.registrations.values()]
+        if path.startswith("/v1/catalog/node-services/"):
+            return {"Services": [body["Service"] for body in self.registrations.values()]}
         if path != PATH:
             return None
         self.queries.append(query)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from kubernetes_controller.services.joins import WARM_UP
-from kubernetes_controller.services.memberships import JOIN_TIMEOUT, OVERLAP
+from kubernetes_controller.services.memberships import DRAIN, JOIN_TIMEOUT, OVERLAP
 from tests.kubernetes_controller.harness import run_in_virtual_time
 from tests.kubernetes_controller.services.cluster import Cluster
 from tests.kubernetes_controller.services.proxy_servers import ProxyServers
@@ -67,6 +67,37 @@ def test_pods_with_the_account_of_the_service_and_no_other_service_take_turns_to
             servers.stuck.clear()
             await asyncio.sleep(OVERLAP + 1)
             assert servers.list_ready("web") == {"green"} and not servers.empty
+
+    run_in_virtual_time(run())
+
+
+@pytest.mark.parametrize("is_begun", [True, False])
+def test_a_new_leader_completes_the_switch(is_begun: bool) -> None:
+    async def run() -> None:
+        servers = ProxyServers()
+        cluster, servers.stuck = Cluster(servers), {"green"}
+        for color in ("blue", "green"):
+            cluster.add_pod(f"shop/{color}", app="web", color=color)
+        cluster.add_service("shop/all", app="web")
+        cluster.add_service("shop/web", "10.96.0.1", color="blue")
+        async with cluster.controller():
+            await cluster.settle()
+            cluster.add_service("shop/web", "10.96.0.1", color="green" if is_begun else "blue")
+            await asyncio.sleep(1)
+        cluster.add_service("shop/web", "10.96.0.1", color="green")
+        async with cluster.controller():
+            await asyncio.sleep(20)
+            assert servers.list_ready("web") == {"blue"}
+            servers.stuck.clear()
+            await asyncio.sleep(OVERLAP + 1)
+            assert servers.list_ready("web") == {"green"} and not servers.empty
+            await asyncio.sleep(DRAIN)
+            assert "blue-web" not in servers.registrations
+        servers.queries.clear()
+        index = servers.index
+        async with cluster.controller():
+            await asyncio.sleep(20)
+        assert (servers.index, servers.queries) == (index, []), "without a change, a new leader writes nothing"
 
     run_in_virtual_time(run())
 

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kubernetes_controller.services.memberships import DRAIN, OVERLAP
+from tests.system.kubernetes.installation import rolled_out
 
 pytestmark = [pytest.mark.xdist_group("workloads"), pytest.mark.timeout(1800)]
 
@@ -20,6 +21,9 @@ def test_no_call_to_a_pods_address_fails_while_its_main_service_changes(namespac
         namespace.kubectl("delete", "service", "web")
         time.sleep(OVERLAP + DRAIN + 2)
         namespace.kubectl("delete", "service", "other")
+        time.sleep(1)
+        namespace.kubernetes.kubectl("rollout", "restart", "deployment/lictor-controller", "--namespace=lictor")
+        rolled_out(namespace.kubernetes, "deployment", "lictor-controller", "lictor")
         time.sleep(OVERLAP + DRAIN + 2)
 
     namespace.apply("mtls", mode="STRICT")
