@@ -20,6 +20,8 @@ _PROTOCOLS = {
 }
 _OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis", "kubernetes.io/wss", "linkerd.io/opaque")
 _WEB_NUMBERS = frozenset((80, 3000, 8000, 8008, 8080, 8081, 8888, 9080, 9090, 9100, 50051))
+_ONE_WAY_NUMBERS = frozenset((514, 601, 2003, 2004, 2023, 2024, 4242, 5140, 5170, 8094, 8125, 9109, 9125, 12201, 24224))
+"""Syslog, Graphite, OpenTSDB, Fluent, Telegraf, StatsD and GELF: their senders may close without awaiting a reply."""
 _WEB_NAME = re.compile(r"http(?!s)|grpc|web(?!secure|hook)|metrics|\b(api|rest|ui)\b")
 
 
@@ -95,6 +97,8 @@ def _without_opaque(pod: Pod, numbers: set[int], inherited: str) -> set[int]:
 
 
 def _suggests_http(name: str, *numbers: int) -> bool:
+    if not _ONE_WAY_NUMBERS.isdisjoint(numbers):  # These are often named `metrics`.
+        return bool(port_protocol(ServicePort(name)))
     return not _WEB_NUMBERS.isdisjoint(numbers) or _WEB_NAME.search(name) is not None
 
 
