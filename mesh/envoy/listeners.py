@@ -225,6 +225,8 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         http_protocol_options=_HTTP1_OPTIONS,
         access_log=access_logs(telemetry.access_log),
     )
+    if proxy.needs_host:
+        message.http_protocol_options.ClearField("default_host_for_http_10")
     if proxy.authorized:
         message.access_log.append(tap_log())
     message.access_log.extend(audit_logs(proxy.marking, http=True))

@@ -332,6 +332,8 @@ class HttpProxy(Part, frozen=True, tag="http"):
     """Those whose certificates its chain accepts, if it has peers."""
     probe: Probe | None = None
     """What it does for every request, in place of routing it."""
+    needs_host: bool = False
+    """Whether it refuses a request without `Host`, which HTTP/1.0 allows."""
 
 
 class UdpTunnel(Part, frozen=True, tag="tunnel"):
@@ -375,6 +377,8 @@ class FilterChain(Part, frozen=True):
     """At a mesh gateway, the server names that it relays. For TCP: those whose relayed connections may stay."""
     leads_to_plugins: bool = False
     """Whether it leads to an internal listener in which plugins must see every request."""
+    has_own_guards: bool = False
+    """At one port of a Pod, whether an extension may refuse its calls that does not see those to unlisted ports."""
 
 
 class Listener(Part, frozen=True):

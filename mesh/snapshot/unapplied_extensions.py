@@ -11,6 +11,7 @@ from mesh.extensions.rules import KINDS, decode_arguments, may_refuse_calls, ver
 from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.dependencies import EnabledFeatures, Entry
 from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import FilterChain, HttpProxy
 from mesh.snapshot.plugin_ports import limit_to_services
 from mesh.snapshot.request_ports import list_request_ports
 from model.feature_gates import STRICT_EXTENSIONS
@@ -92,6 +93,23 @@ def list_guards(draft: Draft, port: int) -> Iterator[EnvoyExtension]:
         if not isinstance(plugin, Plugin) or not plugin.guards_requests:
             continue
         if limit_to_services(plugin, [draft]).matches("inbound", port):
+            yield extension
+
+
+def list_deciding_extensions(draft: Draft, port: int, chain: FilterChain) -> Iterator[EnvoyExtension]:
+    """Yield the extensions of a service that may refuse a chain's calls to a port; 0 stands for the unlisted ones."""
+    is_http = isinstance(chain.proxy, HttpProxy)
+    for extension, arguments in list_used_extensions(draft):
+        if not may_refuse_calls(arguments, "inbound"):
+            continue
+        if isinstance(arguments, Plugin):
+            sees_chain = is_http or chain.leads_to_plugins or arguments.protocol == "tcp"
+            sees_calls = sees_chain and limit_to_services(arguments, [draft]).matches("inbound", port)
+        elif isinstance(arguments, ExtAuthz):
+            sees_calls = is_http or arguments.config.http_service is None
+        else:
+            sees_calls = is_http != (isinstance(arguments, Wasm) and arguments.protocol == "tcp")
+        if sees_calls:
             yield extension
 
 

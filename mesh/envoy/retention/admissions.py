@@ -15,6 +15,7 @@ from mesh.policies.token_keys import TokenKey, is_key_withdrawn, list_token_keys
 from mesh.requests import Normalization, Part, RequestMatch, Route
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import Cluster, FilterChain, HttpProxy, Listener, RouteTable, TcpProxy, UdpTunnel
+from mesh.snapshot.pod.guards import find_dialed_port
 from mesh.snapshot.revocations import Revocations, find_revoked, list_verifiers
 
 _CLOSED = "closed"
@@ -72,6 +73,10 @@ class Admission(Part, frozen=True):
     """These matter only for new requests; see `withdraws_keys`."""
     revocations: Revocations = ()
     """Of all clusters whose roots verify its connections."""
+    excepted_ports: tuple[int, ...] | None = None
+    """If it is for all ports of a Pod, those that have their own chains, and to which it has no connections."""
+    guarded_ports: tuple[int, ...] = ()
+    """Those of the `excepted_ports` at which an extension decides that does not see its calls."""
 
 
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
@@ -116,8 +121,17 @@ def describe_admissions(
             _describe_outbound(chain, tables, clusters) if is_outbound else _describe_inbound(listener, chain, tables)
         )
         own = tuple((peer, counts.get(peer, 0)) for peer in list_verifiers(listener, chain, clusters))
-        admissions.append(msgspec.structs.replace(item, revocations=own))
+        admissions.append(_add_excepted_ports(msgspec.structs.replace(item, revocations=own), listener, chain))
     return tuple(admissions)
+
+
+def _add_excepted_ports(admission: Admission, listener: Listener, chain: FilterChain) -> Admission:
+    if listener.direction != "inbound" or find_dialed_port(chain) != 0:
+        return admission
+    siblings = (other for other in listener.chains if (other.tls is None) == (chain.tls is None))
+    numbered = {port: other for other in siblings if (port := find_dialed_port(other))}
+    guarded = tuple(port for port, other in sorted(numbered.items()) if other.has_own_guards)
+    return msgspec.structs.replace(admission, excepted_ports=tuple(sorted(numbered)), guarded_ports=guarded)
 
 
 @functools.lru_cache(4096)
@@ -188,7 +202,7 @@ def _describe_inbound(listener: Listener, chain: FilterChain, tables: Mapping[st
         fallbacks = (f"{chain.stat_prefix} 0",)
     elif listener.redirected and tls is None and not chain.plain_only:
         numbered = (other for other in listener.chains if other.port)
-        guards += (f"port {other.port}" for other in numbered if _restricts_plain(other, chain, tables))
+        guards += (f"port {other.port}" for other in numbered if _restricts_plain(other, tables))
     if isinstance(proxy, HttpProxy):
         table, routes = _table_of(proxy, tables), tuple[RouteAccess, ...]()
         if listener.direction == "outbound":  # A gateway's hosts move between its chains as certificates come and go.
@@ -236,19 +250,15 @@ def _restricts(chain: FilterChain, general: FilterChain, tables: Mapping[str, Ro
     """Return whether the chain of one port may refuse a connection that the `general` one for TCP has admitted."""
     other = general.proxy
     assert isinstance(other, TcpProxy)
-    if chain.leads_to_plugins and not general.leads_to_plugins:
-        return True
     proxy = chain.proxy
     later = _table_of(proxy, tables).authorization if isinstance(proxy, HttpProxy) else proxy.authorization
     return later is not None and may_revoke(other.authorization or _OPEN, False, later, isinstance(proxy, HttpProxy))
 
 
-def _restricts_plain(chain: FilterChain, general: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
+def _restricts_plain(chain: FilterChain, tables: Mapping[str, RouteTable]) -> bool:
     proxy = chain.proxy
     if chain.tls is not None:
         return False
-    if chain.leads_to_plugins and not general.leads_to_plugins:
-        return True
     if isinstance(proxy, HttpProxy):
         return may_revoke(_OPEN, False, _table_of(proxy, tables).authorization or _OPEN, True)
     return proxy.authorization is not None or not (isinstance(proxy, TcpProxy) and proxy.clusters)
@@ -314,6 +324,8 @@ def admits_all(earlier: Admission, later: Admission) -> bool:
     if earlier == later:
         return True
     if not set(later.guards) <= set(earlier.guards) or _needs_other_tokens(earlier, later):
+        return False
+    if earlier.excepted_ports is not None and not set(later.guarded_ports) <= set(earlier.excepted_ports):
         return False
     if find_revoked(earlier.revocations, later.revocations):
         return False

@@ -43,7 +43,9 @@ def prepare_chains(
     chains = []
     for chain, admission in zip(message.filter_chains, admissions, strict=False):
         mark_revocations(chain, admission.revocations)
-        chain.name = _digest(listener.name.encode() + chain.SerializeToString(deterministic=True))
+        # With other excepted ports it is another chain, so that the ports of its connections stay known.
+        excepted = repr(admission.excepted_ports) if can_retire and admission.excepted_ports else ""
+        chain.name = _digest((listener.name + excepted).encode() + chain.SerializeToString(deterministic=True))
         guards = _digest_guards(chain.filters)
         if admission.is_http:
             packed = chain.filters[-1].typed_config

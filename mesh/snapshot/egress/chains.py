@@ -88,6 +88,8 @@ class _Port:
         self.domains: set[str] = set()
         self.encrypted: set[str] = set()
         """The names and addresses of the binding hosts with TLS."""
+        self.routes_to_tls = False
+        """Whether a route of an external host leads to a cluster with TLS."""
         self.may_spare_services = True
         """False if a host's TLS is also for the addresses of Kubernetes' Services."""
         self.passes_tls = False
@@ -255,6 +257,8 @@ class EgressChains:
             routes = traffic.dialed.get(port.number, traffic.routes) if traffic is not None else ()
             routes = tuple(msgspec.structs.replace(route, timeout=route.timeout or 0) for route in routes)
             claims.add_host(label, _list_names(external, port), routes)
+            clusters = (draft.clusters.get(share.cluster) for route in routes for share in route.clusters)
+            claims.routes_to_tls |= any(cluster.tls for cluster in clusters if cluster is not None)
         else:
             stat_prefix = naming.upstream_stats(service, draft.datacenter)
             chain = FilterChain(TcpProxy(traffic.clusters if traffic is not None else ()), stat_prefix)
@@ -337,6 +341,7 @@ class EgressChains:
             if draft.protocol(port.protocol) != "tcp":
                 routes = _route_all(cluster) if cluster else _passthrough_routes(draft)
                 self._port(number).add_host(host, _list_names(call.host, port), routes)
+                self._port(number).routes_to_tls |= bool(cluster)
                 continue
             if port.protocol == TLS and number in mesh_ports and number != _HTTPS_PORT:
                 continue  # Waiting for a handshake would delay the services whose servers speak first.
@@ -361,6 +366,8 @@ class EgressChains:
             others = [VirtualHost(PASSTHROUGH_CLUSTER, ("*",), routes)] if routes else []
             table = naming.destination_routes(port.number)
             self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
-            proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])
+            # A request without `Host` may be meant for a host with TLS, and would pass in plain text.
+            proxy = HttpProxy(table, "http", needs_host=bool(others) and bool(port.encrypted or port.routes_to_tls))
+            proxy = with_filters(proxy, [route for host in port.hosts for route in host.routes])
             chain = FilterChain(proxy, naming.outbound_stats(table), port=port.number)
             yield add_detection(self._draft, chain, passthrough_chain(self._draft)) if port.passes_tls else chain

@@ -33,6 +33,7 @@ from mesh.snapshot.pod.detection import (
     close_ways_around_plugins,
     require_requests,
 )
+from mesh.snapshot.pod.guards import mark_own_guards
 from mesh.snapshot.pod.intentions import inherit, share_port
 from mesh.snapshot.request_ports import list_possible_request_ports, list_request_ports, list_undeclared
 from mesh.snapshot.unapplied_extensions import list_guards, list_other_guarded_ports
@@ -67,7 +68,7 @@ def add_pod_listener(draft: Draft, pod: PodServices, trust_domain: str) -> None:
     secure += _compose_address_chains(services)
     plain = _compose_plain_chains(services)
     chains = _combine(services, secure, plain) if any(plain.values()) else secure
-    chains = close_ways_around_plugins(draft, chains)
+    chains = mark_own_guards(draft, close_ways_around_plugins(draft, chains))
     listener = inbound.compose_listener(draft, chains, any(plain.values()))
     tls_ports = {listener.port}.union(*(_port_numbers(service.draft) for service in _dialed_directly(services)))
     draft.listeners.insert(0, msgspec.structs.replace(listener, tls_ports=tuple(sorted(tls_ports))))

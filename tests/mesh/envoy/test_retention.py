@@ -300,6 +300,47 @@ async def test_a_new_service_ends_no_connection_that_passes_the_pods_plugin_alre
     assert before in envoy.chains("public") and any(b"5000" in chain[1] for chain in envoy.chains("public"))
 
 
+async def start_pod(protocol):
+    """Return the Envoy of a Pod that takes plain calls, too, and a function that gives it the service `admin`."""
+
+    async def add_service(**fields):
+        admin = await envoy.sidecar("admin", LocalServicePort=5000, Config={"pod_address": {}}, **fields)
+        admin = replace(admin, address="10.1.0.5", proxy=replace(admin.proxy, config={**admin.proxy.config, **config}))
+        envoy.pod = envoy.pod._replace(further=(admin,))
+        await envoy.update()
+
+    envoy, config = await start(proxy={"Mode": "transparent", "Config": {"pod_address": {}}}), {"protocol": protocol}
+    envoy.proxy = replace(envoy.proxy, address="10.1.0.5")
+    envoy.pod = PodServices(ScopedID(envoy.proxy.id, ""), envoy.proxy)
+    await envoy.update(Kind="workload-policy", Name="tls", MutualTLS={"Mode": "permissive"})
+    return envoy, add_service
+
+
+def list_general_chains(envoy):
+    return {chain for chain in envoy.chains("public") if b"other-ports" in chain[1]}
+
+
+SERVICE_PLUGIN = {"Name": "lictor/plugin", "Arguments": {"Lua": "deny", "ServicePorts": ["*"]}}
+SCRIPT = {
+    "Name": "builtin/lua",
+    "Arguments": {"ProxyType": "connect-proxy", "Listener": "inbound", "Script": "r:respond({})"},
+}
+
+
+@pytest.mark.parametrize("extension", [SERVICE_PLUGIN, SCRIPT])
+@pytest.mark.parametrize("comes_later", [False, True])
+async def test_a_services_plugin_ends_the_connections_that_are_older_than_the_service(extension, comes_later):
+    envoy, add_service = await start_pod("http")
+    older = list_general_chains(envoy)
+    assert len(older) == 2, "with TLS and without"
+    if comes_later:
+        await add_service()
+        assert older < list_general_chains(envoy)
+    newer = list_general_chains(envoy) - older
+    await add_service(EnvoyExtensions=[extension])
+    assert older.isdisjoint(envoy.chains()) and newer <= envoy.chains()
+
+
 async def test_a_connection_to_a_pod_outlives_its_service_only_through_handovers():
     async def register(name, *handover):
         proxy = {"DestinationServiceName": name, "Config": {"pod_address": {"handover": list(handover)}}}

@@ -8,7 +8,7 @@ from mesh.documents.names import Names
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
 from mesh.services.unproxied_pods import REGISTRY, SERVICE_NAME
 from mesh.snapshot.dependencies import Chain, Endpoints
-from mesh.snapshot.parts import Cluster, Endpoint, Snapshot, TcpProxy
+from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Snapshot, TcpProxy
 from tests.mesh.snapshot.world import World, cluster, listener, table
 
 HTTP, TLS = "{number: 80, name: http, protocol: HTTP}", "{number: 443, name: tls, protocol: TLS}"
@@ -121,6 +121,20 @@ async def test_in_place_of_istio_all_pods_use_another_namespaces_tls(world: Worl
     assert called(snapshot, "*").name == PASSTHROUGH_HTTP_CLUSTER
 
 
+def needs_host(snapshot: Snapshot) -> bool:
+    proxies = (chain.proxy for item in snapshot.listeners for chain in item.chains)
+    return any(isinstance(proxy, HttpProxy) and proxy.needs_host for proxy in proxies)
+
+
+@pytest.mark.parametrize("namespace", ["team", "prod"])
+async def test_a_request_needs_its_host_only_at_a_port_with_tls(world: World, namespace: str) -> None:
+    await world.write(Kind="mesh")
+    await world.write_documents(ORIGINATED, ReplacingIstio())
+    assert not needs_host(await pod(world, namespace))
+    await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())
+    assert needs_host(await pod(world, namespace))
+
+
 async def test_a_proxy_that_cannot_apply_lent_tls_says_so(world: World) -> None:
     await world.write(Kind="mesh")
     await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())
@@ -153,6 +167,7 @@ async def test_tls_is_lent_for_a_port_whose_route_leads_to_one_with_tls(world: W
     snapshot = await pod(world, "prod")
     assert (called(snapshot).port, called(snapshot).tls.server_name) == (443, "api.example")
     assert list(outside_chains(snapshot)) == [(80,)]
+    assert needs_host(snapshot) and needs_host(await pod(world, "team"))
 
 
 async def test_a_route_to_another_host_with_tls_says_that_other_namespaces_stay_plain(world: World) -> None:
