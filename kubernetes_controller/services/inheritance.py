@@ -38,9 +38,9 @@ def _list_memberships(
 
     ours = {key: service for service in services if (key := identify(service, service["ID"])) in readiness}
     proxies = {
-        identify(service, service["Proxy"].get("DestinationServiceID", "")): service
+        identify(service, destination): service
         for service in ours.values()
-        if service.get("Kind")
+        if (destination := (service.get("Proxy") or {}).get("DestinationServiceID"))
     }
     for key, service in ours.items():
         if not service.get("Kind") and (uid := (service.get("Meta") or {}).get(POD_UID)):

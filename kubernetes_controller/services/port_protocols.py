@@ -98,7 +98,7 @@ def _without_opaque(pod: Pod, numbers: set[int], inherited: str) -> set[int]:
 
 def _suggests_http(name: str, *numbers: int) -> bool:
     if not _ONE_WAY_NUMBERS.isdisjoint(numbers):  # These are often named `metrics`.
-        return bool(port_protocol(ServicePort(name)))
+        return port_protocol(ServicePort(name)) in _PROTOCOLS.values()
     return not _WEB_NUMBERS.isdisjoint(numbers) or _WEB_NAME.search(name) is not None
 
 

@@ -9,7 +9,6 @@ from kubernetes_controller.pods.annotations import parse_annotations
 from kubernetes_controller.services.inheritance import parse_membership
 from kubernetes_controller.services.memberships import Membership, PodPort
 from kubernetes_controller.services.registrations import pod_registrations
-from kubernetes_controller.settings import Options
 from mesh.services.labels import DEFAULTS
 from mesh.services.service_steering import InstanceSteering
 
@@ -41,7 +40,7 @@ FULL = Membership(
 
 
 def register(membership):
-    registrations = pod_registrations(POD, parse_annotations(POD, Options()), membership)
+    registrations = pod_registrations(POD, parse_annotations(POD), membership)
     return [msgspec.json.decode(msgspec.json.encode(body["Service"])) for body in registrations.values()]
 
 

@@ -65,7 +65,8 @@ class Catalog:
     async def get(self, path: str, **query: str) -> Any:
         """Nodes, the services of one, its checks, or tokens."""
         if "/node-services/" in path:
-            return {"Services": [service for node, service in self.rows if path.endswith(node)]}
+            names = (name for node, name in self.rows if path.endswith(node))
+            return {"Services": [self.services.get(name, {"ID": name}) for name in names]}
         if path == "/v1/acl/binding-rules":
             return self.rules
         if path == "/v1/acl/tokens":
@@ -122,9 +123,19 @@ async def test_pods_that_are_gone_leave_the_catalog_whatever_happens(
     # Foreign registrations stay: consul-k8s' gateways, or the Pods of another cluster, even on a node of the same name.
     others = {("b-virtual", "gateway"): "", ("k8s-sync", "db-1"): f"{NOTE_PREFIX} there 0123"}
     for (node, name), notes in others.items():
-        catalog.rows[node, name] = {"Type": "kubernetes-readiness", "ServiceID": name, "Notes": notes}
+        catalog.rows[node, name] = {
+            "Type": "kubernetes-readiness",
+            "ServiceID": name,
+            "Status": "passing",
+            "Notes": notes,
+        }
     # An earlier controller left this, and its Pod is gone.
-    left = {"Type": "kubernetes-readiness", "ServiceID": "x-web", "Notes": "lictor 0123456789abcdef"}
+    left = {
+        "Type": "kubernetes-readiness",
+        "ServiceID": "x-web",
+        "Status": "passing",
+        "Notes": "lictor 0123456789abcdef",
+    }
     catalog.rows["x-virtual", "x-web"] = left
     run_pods(cluster, "a", "b")
     async with cluster.controller():
@@ -312,7 +323,11 @@ def test_routes_wait_until_their_backends_are_in_the_catalog() -> None:
 def test_nothing_is_removed_as_stale_while_something_is_unknown(unknown: str) -> None:
     async def story() -> None:
         cluster = Cluster(catalog := Catalog())
-        catalog.rows["x-virtual", "x-web"] = {"ServiceID": "x-web", "Notes": f"{NOTE_PREFIX} here 0123"}
+        catalog.rows["x-virtual", "x-web"] = {
+            "ServiceID": "x-web",
+            "Status": "passing",
+            "Notes": f"{NOTE_PREFIX} here 0123",
+        }
         listed = getattr(cluster.informers, unknown, cluster.informers.injectors).synced
         listed.clear()
         if unknown == "stand-ins":
