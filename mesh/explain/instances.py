@@ -9,6 +9,7 @@ from mesh.explain.proxies import check_sync, choose_report, describe_reason
 from mesh.exports import find_decisions
 from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.proxy_code import NOT_SERVED
 from mesh.services.idle_sidecars import remove_advice
 from mesh.services.native import is_grpc_program
 from mesh.services.sleep import is_sleeping
@@ -116,7 +117,7 @@ def check_target(target: DiscoveryTarget, source: ServiceRef, cluster: Cluster, 
 
 
 def _explain_closed_port(row: CheckServiceNode, datacenter: str, cluster: Cluster, findings: Findings) -> bool:
-    """Report that a proxy with a failing check of its own has closed a port; returns whether that is so."""
+    """Report that a proxy with a failing check of its own has closed a port or all; returns whether that is so."""
     proxy, node = row.service, row.node
     if proxy is None or node is None or not proxy.kind:
         return False
@@ -126,6 +127,9 @@ def _explain_closed_port(row: CheckServiceNode, datacenter: str, cluster: Cluste
     service = ServiceRef(proxy.proxy.destination_service_name or proxy.service, proxy.namespace)
     reports = cluster.proxies(service, (node.node,), datacenter=datacenter)
     report = None if isinstance(reports, Unknown) else choose_report(proxy.id, node.node, reports)
+    if report is not None and any(map(NOT_SERVED.startswith, report.state.problems or ())):
+        findings.fault("code-not-allowed", f"The proxy {proxy.id} takes no calls: {NOT_SERVED}")
+        return True
     if report is None or not report.state.closed_ports:
         return False
     check_sync(f"The proxy {proxy.id}", report.state, findings)

@@ -7,6 +7,7 @@ import pytest
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call, Unknown
 from mesh.explain.findings import Explanation
+from mesh.proxy_code import NOT_SERVED
 from model.structs.catalog import NodeService, ServiceRef, Upstream, Weights
 from model.structs.proxy_status import OUTDATED_CHECK
 from tests.mesh.explain.world import NOW, World, problems, said
@@ -104,6 +105,8 @@ def test_a_port_that_fails_its_check_since_it_was_closed_is_no_reason_to_start_a
     assert problems(world.explain()) == {"proxy-failing"}
     world.state("db-1-sidecar-proxy", closed_ports=[21000], sync_state="rejecting")
     assert problems(world.explain()) == {"proxy-closed"}
+    world.state("db-1-sidecar-proxy", problems=[NOT_SERVED], sync_state="rejecting")
+    assert problems(world.explain()) == {"code-not-allowed"}
 
 
 def test_the_rejection_of_the_callers_own_port_fails_no_call() -> None:

@@ -21,7 +21,7 @@ from kubernetes_controller.gateways.ingress.objects import INGRESS, INGRESS_CLAS
 from kubernetes_controller.gateways.objects import CONTROLLER
 from kubernetes_controller.other_meshes import switches, takeover
 from kubernetes_controller.pods.annotations import Defaults
-from kubernetes_controller.pods.container_names import is_injected
+from kubernetes_controller.pods.container_names import is_injected, uses_node_proxy
 from kubernetes_controller.pods.injection import INBOUND_PORT, RESERVED_PORTS, USER, Injection, admit, read_pod_settings
 from kubernetes_controller.pods.offline_injection import POD_PATHS
 from kubernetes_controller.pods.resources import pod_amounts
@@ -85,6 +85,7 @@ def review_objects(objects: Sequence[_Object]) -> Review:
         if decision.switch is not None:
             meshes.add(decision.switch.mesh)
             is_ambient |= decision.switch.mode == switches.AMBIENT
+        is_ambient |= uses_node_proxy(workload.pod)  # Its injection has switched Istio off.
         if decision.injects:
             workloads.append(workload)
             findings += _check_workload(workload)

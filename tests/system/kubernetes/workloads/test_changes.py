@@ -50,6 +50,9 @@ def test_a_tenants_plugin_that_stops_a_pod_is_named_everywhere(namespace):
         rows = json.loads(namespace.lictor("connect", "status", f"-namespace={namespace.name}", "-format=json"))
         return [row["Service"] for row in rows if row["State"] == "rejecting"]
 
+    def explain(source, destination):
+        return namespace.lictor("explain", f"-namespace={namespace.name}", source, destination, check=False)
+
     namespace.apply("web")
     namespace.add_client()
     namespace.expect_ready(2)
@@ -57,8 +60,7 @@ def test_a_tenants_plugin_that_stops_a_pod_is_named_everywhere(namespace):
     namespace.apply("script")
     namespace.until(lambda: f"stops all calls to and from {namespace.name}/web" in read_status(), "a status")
     namespace.expect(list_rejecting, ["web"])
-    # As the caller: once its probes have failed, the Pod is no instance that calls would reach.
-    words = "explain", f"-namespace={namespace.name}", "web", "client"
-    namespace.until(lambda: "written without mesh:write" in namespace.lictor(*words, check=False), "an explanation")
+    namespace.until(lambda: "written without mesh:write" in explain("web", "client"), "an explanation")
+    namespace.until(lambda: "takes no calls" in explain("client", "web"), "an explanation of the failed probes")
     namespace.kubectl("delete", "trafficextension", "script")
     namespace.until(lambda: namespace.call("client", "web/") == {"200": 10}, "answers")

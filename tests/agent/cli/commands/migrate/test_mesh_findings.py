@@ -157,6 +157,13 @@ def test_pods_outside_the_mesh_are_not_checked():
     assert review_objects([plain, deployment("ports: [{containerPort: 20000}]")]).findings == []
 
 
+def test_a_pod_that_has_moved_still_needs_its_nodes_proxy():
+    metadata = {"name": "job", "namespace": "shop", "labels": {"istio.io/dataplane-mode": "none"}}
+    spec = {"initContainers": [{"name": "lictor-join"}], "containers": [{"name": "app"}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+    assert "-proxies=both" in review_objects([SHOP, pod]).flags
+
+
 def test_a_restricted_ambient_namespace_needs_redirectors_and_node_proxies():
     labels = {"istio.io/dataplane-mode": "ambient", "pod-security.kubernetes.io/enforce": "restricted"}
     review = review_objects([{**SHOP, "metadata": {"name": "shop", "labels": labels}}, deployment()])
