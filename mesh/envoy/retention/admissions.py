@@ -115,14 +115,28 @@ def describe_admissions(
     """Return the admissions of a listener's chains, the default one last, without the guards among their filters."""
     chains = (*listener.chains, *filter(None, (listener.default,)))
     is_outbound = listener.direction == "outbound" and (listener.redirected or listener.upstream)
+    takes_any_port = any(chain.server_names == (ANY_PORT,) for chain in chains)
     admissions, counts = [], dict(revocations)
     for chain in chains:
         item = (
             _describe_outbound(chain, tables, clusters) if is_outbound else _describe_inbound(listener, chain, tables)
         )
         own = tuple((peer, counts.get(peer, 0)) for peer in list_verifiers(listener, chain, clusters))
-        admissions.append(_add_excepted_ports(msgspec.structs.replace(item, revocations=own), listener, chain))
+        item = _add_excepted_ports(msgspec.structs.replace(item, revocations=own), listener, chain)
+        admissions.append(_add_pod_fallbacks(item, chain, clusters) if takes_any_port else item)
     return tuple(admissions)
+
+
+def _add_pod_fallbacks(admission: Admission, chain: FilterChain, clusters: Mapping[str, Cluster]) -> Admission:
+    """Let a service's TCP connections stay when the Pod leaves it, if their callers could dial the Pod's address."""
+    proxy = chain.proxy
+    if chain.tls is None or admission.fallbacks or not isinstance(proxy, TcpProxy) or not proxy.clusters:
+        return admission
+    cluster = clusters.get(proxy.clusters[0].cluster)
+    if cluster is None or cluster.discovery != "static" or not cluster.endpoints:
+        return admission
+    fallbacks = tuple(f"{POD_ADDRESS_STATS} tls {name}" for name in (cluster.endpoints[0].port, ANY_PORT))
+    return msgspec.structs.replace(admission, fallbacks=fallbacks)
 
 
 def _add_excepted_ports(admission: Admission, listener: Listener, chain: FilterChain) -> Admission:

@@ -26,7 +26,7 @@ from mesh.entries.external_hosts import (
     port_name,
 )
 from mesh.naming import PASSTHROUGH_CLUSTER, PASSTHROUGH_HTTP_CLUSTER
-from mesh.requests import RequestMatch, Route, VirtualHost, WeightedCluster
+from mesh.requests import DirectResponse, RequestMatch, Route, VirtualHost, WeightedCluster
 from mesh.services.labels import KUBERNETES_NAMESPACE
 from mesh.services.pod_addresses import has_pod_address
 from mesh.snapshot.dependencies import Defaults, Endpoints
@@ -48,6 +48,9 @@ from model.structs.config_entries import ExternalHost, ExternalPort, ExternalTLS
 
 _HTTPS_PORT = 443
 _PLAIN = ExternalTLS(mode="none")
+_EMPTY_HOST = VirtualHost(
+    "empty-host", ("",), (Route((), RequestMatch(path_prefix="/"), direct_response=DirectResponse(400)),)
+)
 
 
 def passthrough_chain(draft: Draft) -> FilterChain:
@@ -94,6 +97,13 @@ class _Port:
         """False if a host's TLS is also for the addresses of Kubernetes' Services."""
         self.passes_tls = False
         """Whether connections with TLS pass, although it has `hosts`."""
+        self.service_addresses: list[str] = []
+        """Those of the Services without proxies whose requests pass its table, and that are no host with TLS."""
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether the requests to some of its hosts must not leave in plain text."""
+        return bool(self.encrypted) or self.routes_to_tls
 
     def add_networks(self, chain: FilterChain, addresses: Sequence[str]) -> None:
         networks = [item for item in dict.fromkeys(map(parse_network, addresses)) if item and item not in self.networks]
@@ -295,6 +305,8 @@ class EgressChains:
             claims = self._port(number)
             claims.passes_tls = number in lent_numbers
             claims.take_addresses(passthrough_chain(self._draft), addresses)
+            if claims.has_tls and claims.hosts and not claims.passes_tls:
+                claims.service_addresses = self._list_unclaimed(claims, only_opaque=False)
 
     def _names_service(self, call: ExternalCall) -> bool:
         """Return whether the requests to a Service without proxies could be taken for those to an external host."""
@@ -311,7 +323,10 @@ class EgressChains:
         """
         if not claims.may_spare_services:
             return []
-        only_opaque = bool(claims.hosts) and claims.fallback is None
+        return self._list_unclaimed(claims, only_opaque=bool(claims.hosts) and claims.fallback is None)
+
+    def _list_unclaimed(self, claims: _Port, only_opaque: bool) -> list[str]:
+        """Return the addresses of the Services without proxies at a port that are no host's with TLS or a chain."""
         return [
             item.address
             for item in list_services_with_port(self._draft, claims.number, only_opaque)
@@ -362,12 +377,23 @@ class EgressChains:
         if port.fallback is not None:
             yield port.fallback
         elif port.hosts:
-            routes = _passthrough_routes(self._draft) if self._scope.passes_through else ()
-            others = [VirtualHost(PASSTHROUGH_CLUSTER, ("*",), routes)] if routes else []
-            table = naming.destination_routes(port.number)
-            self._draft.routes[table] = RouteTable(table, (*port.hosts, *others))
-            # A request without `Host` may be meant for a host with TLS, and would pass in plain text.
-            proxy = HttpProxy(table, "http", needs_host=bool(others) and bool(port.encrypted or port.routes_to_tls))
-            proxy = with_filters(proxy, [route for host in port.hosts for route in host.routes])
-            chain = FilterChain(proxy, naming.outbound_stats(table), port=port.number)
-            yield add_detection(self._draft, chain, passthrough_chain(self._draft)) if port.passes_tls else chain
+            yield from self._compose_request_chains(port)
+
+    def _compose_request_chains(self, port: _Port) -> Iterator[FilterChain]:
+        """Yield the chains that read a port's requests.
+
+        Beside a host with TLS, a request is not passed through because its `Host` is missing or has another port.
+        """
+        draft, table, hosts = self._draft, naming.destination_routes(port.number), list(port.hosts)
+        guards_tls = self._scope.passes_through and port.has_tls
+        if self._scope.passes_through:
+            hosts.append(VirtualHost(PASSTHROUGH_CLUSTER, ("*",), _passthrough_routes(draft)))
+        if guards_tls:
+            hosts.append(_EMPTY_HOST)
+        draft.routes[table] = RouteTable(table, tuple(hosts), any_port=guards_tls)
+        proxy = with_filters(HttpProxy(table, "http"), [route for host in port.hosts for route in host.routes])
+        chain = FilterChain(proxy, naming.outbound_stats(table), port=port.number)
+        if addresses := tuple(item for item in port.service_addresses if item not in self._mesh_addresses):
+            yield msgspec.structs.replace(chain, addresses=addresses)
+        chain = msgspec.structs.replace(chain, proxy=msgspec.structs.replace(proxy, needs_host=guards_tls))
+        yield add_detection(draft, chain, passthrough_chain(draft)) if port.passes_tls else chain

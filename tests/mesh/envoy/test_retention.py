@@ -341,6 +341,22 @@ async def test_a_services_plugin_ends_the_connections_that_are_older_than_the_se
     assert older.isdisjoint(envoy.chains()) and newer <= envoy.chains()
 
 
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+async def test_a_tcp_connection_outlives_its_pods_service_while_the_pods_address_allows_it(protocol):
+    envoy, add_service = await start_pod(protocol)
+    envoy.default_allow = True
+    await envoy.update(Kind="service-intentions", Name="web", Sources=[{"Name": "*", "Action": "allow"}])
+    await add_service()
+    own = {chain for chain in envoy.chains("public") if b"admin.default." in chain[1]}
+    envoy.pod = envoy.pod._replace(further=())
+    await envoy.update()
+    assert len(own) == 1 and (own <= envoy.chains()) == (protocol == "tcp")
+    await envoy.update(
+        Kind="workload-policy", Name="deny", Authorization={"Action": "deny", "Ports": ["5000"], "Rules": [{}]}
+    )
+    assert own.isdisjoint(envoy.chains())
+
+
 async def test_a_connection_to_a_pod_outlives_its_service_only_through_handovers():
     async def register(name, *handover):
         proxy = {"DestinationServiceName": name, "Config": {"pod_address": {"handover": list(handover)}}}

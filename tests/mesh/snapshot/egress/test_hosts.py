@@ -135,6 +135,15 @@ async def test_a_request_needs_its_host_only_at_a_port_with_tls(world: World, na
     assert needs_host(await pod(world, namespace))
 
 
+async def test_a_request_to_a_service_without_proxies_needs_no_host(world: World) -> None:
+    await world.write(Kind="mesh")
+    await list_service(world, "web", "10.96.0.1", "80")
+    await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())
+    chains = (chain for item in (await pod(world, "team")).listeners for chain in item.chains)
+    reading = {chain.addresses: chain.proxy.needs_host for chain in chains if isinstance(chain.proxy, HttpProxy)}
+    assert reading == {("10.96.0.1",): False, (): True}
+
+
 async def test_a_proxy_that_cannot_apply_lent_tls_says_so(world: World) -> None:
     await world.write(Kind="mesh")
     await world.write_documents(ORIGINATED + tls_rule(), ReplacingIstio())

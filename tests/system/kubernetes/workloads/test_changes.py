@@ -1,6 +1,8 @@
 """Services and plugins change while Pods run."""
 
+import contextlib
 import json
+import shlex
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -64,3 +66,69 @@ def test_a_tenants_plugin_that_stops_a_pod_is_named_everywhere(namespace):
     namespace.until(lambda: "takes no calls" in explain("client", "web"), "an explanation of the failed probes")
     namespace.kubectl("delete", "trafficextension", "script")
     namespace.until(lambda: namespace.call("client", "web/") == {"200": 10}, "answers")
+
+
+_KEEP_CALLING = """
+import http.client, os, sys, time
+connection = http.client.HTTPConnection(sys.argv[1], 7000, timeout=60)
+connection.connect()
+connection.auto_open, deadline = False, time.monotonic() + 600
+try:
+    while not os.path.exists("/dev/shm/done") and time.monotonic() < deadline:
+        connection.request("GET", "/")
+        connection.getresponse().read()
+        open("/dev/shm/open", "w").close()
+        time.sleep(0.2)
+    print("open")
+except (OSError, http.client.HTTPException):
+    print("closed")
+"""
+
+
+@contextlib.contextmanager
+def open_connection(namespace, host):
+    """Let the client use one connection to a host. Yields a future, whose result is `open` or `closed`."""
+    with ThreadPoolExecutor() as executor:
+        outcome = executor.submit(namespace.run, "client", f"python3 -c {shlex.quote(_KEEP_CALLING)} {host}")
+        try:
+            namespace.expect(lambda: namespace.run("client", "ls /dev/shm"), "open")
+            yield outcome
+        finally:
+            namespace.run("client", "touch /dev/shm/done")
+
+
+@pytest.mark.parametrize("mode", ["sidecar", "node"])
+def test_a_connection_through_a_service_outlives_the_switch_of_its_selector(namespace):
+    namespace.apply("mtls", mode="STRICT")
+    namespace.apply("only-client")
+    namespace.apply("late-service", app="blue", protocol="tcp")
+    for name in ("blue", "green"):
+        namespace.apply("unlisted", name=name)
+    namespace.add_client()
+    namespace.expect_ready(3)
+    namespace.expect_answers("client", "late:7000/")
+    with open_connection(namespace, "late") as outcome:
+        namespace.apply("late-service", app="green", protocol="tcp")
+        words = "connect", "status", f"-namespace={namespace.name}"
+        namespace.until(lambda: "blue-late-" not in namespace.lictor(*words, check=False), "blue has left")
+        time.sleep(20)  # Longer than a proxy takes to end a connection.
+    assert outcome.result() == "open"
+
+
+@pytest.mark.parametrize("mode", ["sidecar"])
+def test_a_services_plugin_ends_the_connections_that_are_older_than_the_service(namespace):
+    namespace.apply("mtls", mode="STRICT")
+    namespace.apply("unlisted", name="blue")
+    namespace.add_client()
+    namespace.expect_ready(2)
+    address = namespace.find_address("blue")
+    namespace.expect_answers("client", f"{address}:7000/")
+    with open_connection(namespace, address) as outcome:
+        namespace.apply("late-service", app="blue", protocol="http")
+        namespace.expect_answers("client", "late:7000/")
+        time.sleep(OVERLAP + DRAIN + 10)
+        assert not outcome.done(), "the Service alone ends nothing"
+        namespace.apply("refusal")
+        namespace.expect(lambda: namespace.call("client", f"{address}:7000/"), {"418": 10})
+        namespace.until(outcome.done, "the end of the connection")
+    assert outcome.result() == "closed"

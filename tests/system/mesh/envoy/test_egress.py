@@ -233,7 +233,14 @@ async def test_lent_tls_leaves_the_other_calls_to_its_port_alone(stand: Stand, m
     for version, delay in (("1.0", 0), ("1.1", 1.5)):
         request = f"GET / HTTP/{version}\r\nHost: impostor.example\r\n\r\n".encode()
         assert b" 503 " in send(plain.port, request, delay), "no request leaves in plain text"
-    assert b" 400 " in send(plain.port, b"GET / HTTP/1.0\r\n\r\n", 0), "it could be meant for the host with TLS"
+    for version, header, status in (
+        ("1.0", "", b"400"),
+        ("1.0", "Host:\r\n", b"400"),
+        ("1.1", "Host:\r\n", b"400"),
+        ("1.1", "Host: impostor.example:1\r\n", b"503"),
+        ("1.1", "Host: other.example:1\r\n", b"200"),
+    ):
+        assert send(plain.port, f"GET / HTTP/{version}\r\n{header}\r\n".encode(), 0).split()[1] == status, header
     unusual = "GET /?q=café HTTP/1.1\r\nHost: impostor.example\r\n\r\n".encode()
     assert send(plain.port, unusual, 0).split()[1] in (b"400", b"503")
     hello = ssl.MemoryBIO()
