@@ -109,6 +109,11 @@ class AccountPolicies:
         if account is not None:
             await self.tokens.link_policy(pod, self._policies[key][account.metadata.uid].id)
 
+    def has_right(self, pod: Pod, service: tuple[str, str]) -> bool:
+        """Return whether a Pod's account may act as a service already."""
+        policies = self._policies.get((pod.metadata.namespace, pod.spec.service_account_name), {})
+        return not self._method or any(service in policy.services for policy in policies.values())
+
     def release(self, pod: Key) -> None:
         """Record that a Pod needs no rights any more."""
         if (key := self._account_of.pop(pod, None)) is not None:

@@ -38,14 +38,14 @@ def _list_memberships(
 
     ours = {key: service for service in services if (key := identify(service, service["ID"])) in readiness}
     proxies = {
-        identify(service, destination): service
+        (identify(service, proxy.get("DestinationServiceID", "")), proxy.get("DestinationServiceName")): service
         for service in ours.values()
-        if (destination := (service.get("Proxy") or {}).get("DestinationServiceID"))
+        if (proxy := service.get("Proxy"))
     }
     for key, service in ours.items():
         if not service.get("Kind") and (uid := (service.get("Meta") or {}).get(POD_UID)):
             try:
-                yield uid, parse_membership(service, proxies.get(key), readiness[key])
+                yield uid, parse_membership(service, proxies.get((key, service["Service"])), readiness[key])
             except (AttributeError, KeyError, TypeError, ValueError, msgspec.ValidationError):
                 continue  # Somebody else has changed the registration, which is written again anyway.
 

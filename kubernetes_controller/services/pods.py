@@ -192,7 +192,7 @@ class PodSync:
         uid, transition, handover = self._transitions.pop(key, ("", MembershipTransition(), AddressHandover()))
         before = handover.current
         self.problems.pop(key, None)
-        inherited = self._inherited.pop(pod.metadata.uid, []) if pod is not None else []
+        inherited = self._take_inherited(pod) if pod is not None else []
         if pod is None or (not (before or inherited) and self._awaits_endpoint(pod)):
             self._report_services(key, before, [], {})
             self.policies.release(key)
@@ -234,6 +234,10 @@ class PodSync:
         finally:
             if key not in self._stand_ins:
                 await self._report(pod, settings, problems)
+
+    def _take_inherited(self, pod: Pod) -> list[Membership]:
+        """Return what a Pod was registered as. Any service can make up such a registration, so it grants no right."""
+        return [item for item in self._inherited.pop(pod.metadata.uid, ()) if self.policies.has_right(pod, item.key)]
 
     def _awaits_endpoint(self, pod: Pod) -> bool:
         """Return whether Services select a Pod, but none lists it yet. Registering it now would only cost a write."""

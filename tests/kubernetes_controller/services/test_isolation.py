@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from kubernetes_controller.namespaces import Mirroring
+from kubernetes_controller.services import pods
+from kubernetes_controller.services.memberships import Membership, PodPort
 from mesh.services.labels import ACCOUNT, KUBERNETES_NAMESPACE, POD_UID
 from tests.kubernetes_controller.services.cluster import Cluster
 
@@ -87,3 +89,18 @@ async def test_random_pods_and_services_get_nothing_of_another_namespace(is_mirr
         for rules in (json.loads(text or "{}") for about, text in servers.rules.items() if " team/" in about):
             block = rules.get("namespace", {}).get(prod, {}) if prod else rules
             assert not {"web", "web-sidecar-proxy"} & set(map(str.lower, block.get("service", ()))), (seed, rules)
+
+
+async def test_a_new_leader_gives_a_pod_no_service_that_only_a_registration_claims(monkeypatch) -> None:
+    async def read_memberships(_):
+        return {"prod-web-1": [Membership("mine", (PodPort("http", 8080),), is_ready=True, is_main=True)]}
+
+    monkeypatch.setattr(pods, "read_memberships", read_memberships)
+    servers = Servers()
+    cluster = Cluster(servers, "kubernetes")
+    cluster.add_service("prod/web", "10.96.0.1", app="web")
+    cluster.add_pod("prod/web-1", "web", app="web")
+    async with cluster.controller():
+        await cluster.settle()
+    assert {service["Service"] for service in servers.services.values()} == {"web", "web-sidecar-proxy"}
+    assert servers.rules and not any("mine" in rules for rules in servers.rules.values())
