@@ -165,5 +165,7 @@ def _retire(state: ListenerState, allowed: Mapping[str, Admission], current: Set
             # One without rules follows its successor through later changes.
             has_no_rules = own.is_delegated and successor.is_delegated
             admission = successor if own.is_http == successor.is_http and (own.is_http or has_no_rules) else own
+            if admission.excepted_ports is None and admission.purposes == successor.purposes:  # It is from 0.8.
+                admission = msgspec.structs.replace(admission, excepted_ports=successor.excepted_ports)
             retired.append(RetiredChain(name, admission, encoded, own.is_http != successor.is_http, guards))
     return retired

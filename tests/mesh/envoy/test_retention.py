@@ -12,7 +12,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET
-from mesh.envoy.retention import state
+from mesh.envoy.retention import admissions, state
 from mesh.envoy.retention.admissions import Admission, admits_all, describe_admissions
 from mesh.envoy.retention.excess import list_excessive
 from mesh.envoy.retention.guards import encode_empty_table
@@ -339,6 +339,17 @@ async def test_a_services_plugin_ends_the_connections_that_are_older_than_the_se
     newer = list_general_chains(envoy) - older
     await add_service(EnvoyExtensions=[extension])
     assert older.isdisjoint(envoy.chains()) and newer <= envoy.chains()
+
+
+async def test_a_services_plugin_also_ends_the_connections_from_before_an_upgrade(monkeypatch):
+    with monkeypatch.context() as patch:  # 0.8 does not record the excepted ports.
+        patch.setattr(admissions, "_add_excepted_ports", lambda admission, *_: admission)
+        envoy, add_service = await start_pod("http")
+    older = list_general_chains(envoy)
+    await envoy.update(Kind="service-defaults", Name="web", Protocol="http")
+    assert older and older <= envoy.chains()
+    await add_service(EnvoyExtensions=[SERVICE_PLUGIN])
+    assert older.isdisjoint(envoy.chains())
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
