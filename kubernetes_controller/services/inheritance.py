@@ -1,5 +1,6 @@
 """What the previous leader has registered the Pods as. A new one needs that to complete the changes under way."""
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -15,6 +16,8 @@ from mesh.services.labels import MAIN_SERVICE, POD_UID
 from mesh.services.service_steering import STEERING, InstanceSteering
 from mesh.services.unproxied_pods import SERVICE_NAME
 from model.namespaces import stored
+
+log = logging.getLogger("lictor.kubernetes")
 
 _Service = dict[str, Any]
 """An instance or a proxy, in the form of the catalog's API."""
@@ -47,7 +50,7 @@ def _list_memberships(
             try:
                 yield uid, parse_membership(service, proxies.get((key, service["Service"])), readiness[key])
             except (AttributeError, KeyError, TypeError, ValueError, msgspec.ValidationError):
-                continue  # Somebody else has changed the registration, which is written again anyway.
+                log.warning("ignoring a registration that somebody else has changed: service=%s node=%s", key[1], node)
 
 
 def parse_membership(instance: _Service, sidecar: _Service | None, is_ready: bool) -> Membership:
