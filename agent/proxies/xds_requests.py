@@ -1,8 +1,9 @@
 """What the agent reads from the requests of Envoys."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from mesh.envoy.versions import NO_WASM, WASM_RUNTIME
 from model.namespaces import Stored, stored
 
 
@@ -20,16 +21,6 @@ class _Build(Protocol):
         """Build metadata, such as `ssl.version`, the TLS library."""
 
 
-def format_version(build: _Build) -> str:
-    """Return the version of an Envoy, "" if it sent none, and its TLS library if that is not the usual one."""
-    version = build.version
-    if not version.major_number:
-        return ""
-    library = build.metadata.fields["ssl.version"].string_value
-    number = f"{version.major_number}.{version.minor_number}.{version.patch}"
-    return f"{number}+{library}" if library not in ("", "BoringSSL") else number
-
-
 class _Value(Protocol):
     string_value: str
 
@@ -39,12 +30,17 @@ class _Struct(Protocol):
     """Returns an empty value for a missing key."""
 
 
+class _Extension(Protocol):
+    name: str
+
+
 class Node(Protocol):
     """What an Envoy says about itself."""
 
     id: str
     metadata: _Struct
     user_agent_build_version: _Build
+    extensions: Sequence[_Extension]
 
 
 class _Status(Protocol):
@@ -64,6 +60,20 @@ class DeltaRequest(Protocol):
 
     def HasField(self, name: str) -> bool:
         """Return whether a message field is set."""
+
+
+def format_version(node: Node) -> str:
+    """Return the version of an Envoy, "" if it sent none. Each way in which its build is unusual follows a `+`."""
+    build = node.user_agent_build_version
+    version = build.version
+    if not version.major_number:
+        return ""
+    parts = [f"{version.major_number}.{version.minor_number}.{version.patch}"]
+    if (library := build.metadata.fields["ssl.version"].string_value) not in ("", "BoringSSL"):
+        parts.append(library)
+    if node.extensions and not any(extension.name == WASM_RUNTIME for extension in node.extensions):
+        parts.append(NO_WASM)
+    return "+".join(parts)
 
 
 def read_namespace(node: Node) -> Stored:

@@ -231,7 +231,7 @@ class DeltaXdsStream:
             self.proxy_id = node.id
             self._note_subject(node)
             self._label = naming.service_label(node.id, namespace)
-            number = format_version(node.user_agent_build_version)
+            number = format_version(node)
             if parse_release(number) < MIN_RELEASE:
                 problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, problem)
@@ -648,7 +648,7 @@ async def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
 
 def _describe_plane(node: Node, is_shared: bool, counts_traffic: bool) -> DataPlane:
     admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
-    return DataPlane(PlaneKind.ENVOY, format_version(node.user_agent_build_version), is_shared, admin, counts_traffic)
+    return DataPlane(PlaneKind.ENVOY, format_version(node), is_shared, admin, counts_traffic)
 
 
 def _read_addresses(node: Node, label: str, host: str) -> EnvoyAddresses:

@@ -7,7 +7,7 @@ library other than BoringSSL, or with its FIPS variant, may lack it in any versi
 import msgspec
 
 from mesh.entries.tls import HYBRID
-from mesh.envoy.versions import parse_release
+from mesh.envoy.versions import has_usual_tls_library, parse_release
 from mesh.snapshot.parts import Cluster, FilterChain, Listener, TlsVersions
 
 _KNOWS_HYBRID = (1, 36)
@@ -39,9 +39,9 @@ def _chain_with_groups(chain: FilterChain, envoy_version: str) -> FilterChain:
 
 
 def _choose(versions: TlsVersions, envoy_version: str) -> TlsVersions:
-    """Return the settings with the groups for an Envoy version ("" is the latest); its library follows a `+`."""
-    release, library = parse_release(envoy_version), envoy_version.partition("+")[2]
-    knows_hybrid = release >= _KNOWS_HYBRID and not library
+    """Return the settings with the groups for an Envoy version ("" is the latest)."""
+    release = parse_release(envoy_version)
+    knows_hybrid = release >= _KNOWS_HYBRID and has_usual_tls_library(envoy_version)
     if not versions.groups:
         needs_list = knows_hybrid and release < _PREFERS_HYBRID
         return msgspec.structs.replace(versions, groups=_PREFERRED) if needs_list else versions

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh import naming
-from mesh.envoy import pod_directory
+from mesh.envoy import close_delay, pod_directory
 from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
 from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
@@ -138,10 +138,11 @@ def translate_snapshot(
         counted_kind = snapshot.kind if counts_traffic else None
         admissions = describe_admissions(listener, tables_by_name, clusters_by_name, revocations)
         listener = listener_with_groups(listener, envoy_version)
+        envoy = release, counted_kind, close_delay.is_supported(envoy_version)
         if naming.is_detection(listener.name):  # Logs and the other extensions are in the chains that lead to it.
             for_requests = select_request_plugins(combined)
-            return _translate_listener(listener, admissions, Telemetry(), (), for_requests, release, counted_kind)
-        return _translate_listener(listener, admissions, telemetry, extensions, combined, release, counted_kind)
+            return _translate_listener(listener, admissions, Telemetry(), (), for_requests, *envoy)
+        return _translate_listener(listener, admissions, telemetry, extensions, combined, *envoy)
 
     tables_by_name = {table.name: table for table in snapshot.routes}
     clusters_by_name = {cluster.name: cluster for cluster in snapshot.clusters}
@@ -332,6 +333,7 @@ def _encode_listener(
     combined: tuple[Extension, ...],
     release: Release,
     counted_kind: str | None,
+    can_delay_closes: bool,
 ) -> Resource:
     """Translate a listener. `counted_kind` is the kind of its proxy, if that counts traffic."""
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
@@ -344,9 +346,11 @@ def _encode_listener(
         for chain in message.filter_chains:
             mark_revocations(chain, admissions[0].revocations)
         return _encode(listener.name, message, release)._replace(decides_access=listener.chains[0].tls is not None)
+    problems = close_delay.add_close_delay(message, listener, can_delay_closes)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
-    return _encode(listener.name, message, release)._replace(layout=layout)
+    resource = _encode(listener.name, message, release)
+    return resource._replace(layout=layout, problems=(*resource.problems, *problems))
 
 
 _encode_small_listener = functools.lru_cache(CACHE_SIZE)(_encode_listener)

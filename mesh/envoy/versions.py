@@ -19,6 +19,9 @@ RETIRED_CHAINS: Release = (1, 37)
 """The first release in which a filter can ask its caller to reconnect; see `mesh.envoy.retention`."""
 INTERNAL_RESETS: Release = (1, 40)
 """From this release on, closing a connection of an internal listener resets it."""
+WASM_RUNTIME = "envoy.wasm.runtime.v8"
+NO_WASM = "no-wasm"
+"""Follows a `+` in the version of an Envoy that was built without the `WASM_RUNTIME`, after its TLS library if any."""
 _LATEST: Release = (1 << 32, 0)
 
 
@@ -28,6 +31,16 @@ def parse_release(envoy_version: str) -> Release:
         return _LATEST
     major, minor, *_ = envoy_version.partition("+")[0].split(".")
     return int(major), int(minor)
+
+
+def has_wasm(envoy_version: str) -> bool:
+    """Return whether an Envoy has the `WASM_RUNTIME`, as all official builds do."""
+    return NO_WASM not in envoy_version.split("+")
+
+
+def has_usual_tls_library(envoy_version: str) -> bool:
+    """Return whether an Envoy's version names no TLS library."""
+    return all(variant == NO_WASM for variant in envoy_version.split("+")[1:])
 
 
 def format_release(release: Release) -> str:

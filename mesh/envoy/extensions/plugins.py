@@ -29,7 +29,7 @@ from mesh.envoy.extensions.external_services import remote_cluster, retry_policy
 from mesh.envoy.extensions.filters import FindPosition, change_chain_proxies, insert_filter, speaks_http
 from mesh.envoy.messages import ADS, Message, duration, encode_resource, extension_config, named_config, pack
 from mesh.envoy.resource import Resource
-from mesh.envoy.versions import Release, describe_requirement
+from mesh.envoy.versions import WASM_RUNTIME, Release, describe_requirement
 from mesh.extensions.base import BackOff, RetryPolicy
 from mesh.extensions.plugins import PHASES, Plugin
 from mesh.extensions.rules import PLUGIN
@@ -139,7 +139,7 @@ def _config(plugin: Plugin, release: Release, downloads: bool = False) -> Messag
     config = wasm_pb2.PluginConfig(
         name=plugin.name,
         root_id=plugin.root_id,
-        vm_config={"runtime": "envoy.wasm.runtime.v8", "code": code, "environment_variables": variables},
+        vm_config={"runtime": WASM_RUNTIME, "code": code, "environment_variables": variables},
         configuration=pack(wrappers_pb2.StringValue(value=plugin.configuration)),
     )
     if plugin.on_failure == "open" and release < _RELOAD:

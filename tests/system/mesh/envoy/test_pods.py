@@ -8,6 +8,7 @@ import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import StreamRequestHandler
 
 import pytest
 
@@ -20,7 +21,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.requests import WeightedCluster
 from mesh.snapshot.dependencies import Identity
 from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, TcpProxy
-from tests.mesh.envoy.apps import HOST, TcpApp, envoy_binary
+from tests.mesh.envoy.apps import HOST, HttpServer, TcpApp, envoy_binary
 from tests.mesh.envoy.fields import unknown_fields
 from tests.support.process import free_ports
 
@@ -152,6 +153,49 @@ async def test_a_recognized_request_and_its_last_response_pass_unchanged(stand):
     assert b"secret" in response and b"Server: BaseHTTP" in response and b"envoy" not in response
     assert list(program.requests[-1][1]) == ["Host", "SOAPAction", "x-forwarded-proto"]
     assert "http.detected.downstream_rq_2xx: 1" in stand.stats("web-sidecar-proxy", "detected")
+
+
+class Collector(HttpServer):
+    """Notes what each connection has sent, and never replies."""
+
+    def __init__(self):
+        messages = self.messages = []
+
+        class Reader(StreamRequestHandler):
+            def handle(self):
+                messages.append(self.rfile.read())
+
+        super().__init__(Reader)
+
+
+def send_and_half_close(context, port, data):
+    """Send data and the end of the stream together, as a caller's proxy does. Returns the socket."""
+    connection = socket.create_connection((HOST, port), 60)
+    secure = context.wrap_socket(connection, server_hostname="web")
+    secure.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+    secure.sendall(data)
+    secure.shutdown(socket.SHUT_WR)
+    return secure
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_CORK"), reason="needs Linux")
+async def test_a_connection_that_is_closed_at_once_keeps_its_data(stand):
+    program = Collector()
+    port = await stand.add("web", program, Config={"pod_address": {"undeclared_ports": [program.port]}})
+    context = await make_context(stand, ssl.PROTOCOL_TLS_CLIENT)
+
+    def is_reached():
+        with contextlib.suppress(OSError), send_and_half_close(context, port, b"") as connection:
+            connection.recv(1)
+        return bool(program.messages)
+
+    await stand.until(is_reached, bool)
+    messages = [b"load 1 1700000000\n", b"no line end", b"G", b"GET / HT", b"\0" * 300_000] * 20
+    with contextlib.ExitStack() as stack:
+        for message in messages:
+            stack.enter_context(send_and_half_close(context, port, message))
+            await asyncio.sleep(0.01)
+        await stand.until(lambda: sorted(filter(None, program.messages)), sorted(messages).__eq__)
 
 
 def send_late(context, port, data):
