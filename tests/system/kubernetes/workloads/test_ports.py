@@ -1,6 +1,8 @@
 """Every port of a pod is reachable through the mesh, for the callers that policies admit."""
 
 import json
+import shlex
+from collections import Counter
 
 import pytest
 
@@ -36,6 +38,33 @@ def test_every_port_of_every_pod_is_reachable_and_policies_hold_for_it(namespace
 
     for app in ports:
         namespace.expect_counted(app, 30 * len(ports[app]))
+
+
+_SEND_AND_CLOSE = """
+import socket, sys
+for number in range(int(sys.argv[3])):
+    with socket.create_connection((sys.argv[1], 8081), 10) as connection:
+        connection.sendall(sys.argv[2].encode() + b"\\n" * (number % 2))
+"""
+
+
+@pytest.mark.parametrize("mode", ["sidecar", "node"])
+def test_a_sender_that_closes_at_once_loses_nothing_where_http_is_looked_for(namespace):
+    def send(pod, host, word, count):
+        return namespace.run(pod, f"python3 -c {shlex.quote(_SEND_AND_CLOSE)} {host} {word} {count}")
+
+    def count_words():
+        return Counter(namespace.kubectl("logs", "collector", "--container=app").split())
+
+    namespace.apply("collector")
+    namespace.add_client()
+    namespace.expect_ready(2)
+    address = namespace.find_address("collector")
+    namespace.until(lambda: not send("client", "collector", "first", 1) and count_words()["first"], "a first message")
+    ways = {"service": ("client", "collector"), "pod": ("client", address), "plain": (OUTSIDE, address)}
+    for word, (pod, host) in ways.items():
+        assert send(pod, host, word, 200) == ""
+        namespace.expect(lambda word=word: count_words()[word], 200)
 
 
 @pytest.mark.parametrize("mode", MODES)
