@@ -20,8 +20,6 @@ _PROTOCOLS = {
 }
 _OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis", "kubernetes.io/wss", "linkerd.io/opaque")
 _WEB_NUMBERS = frozenset((80, 3000, 8000, 8008, 8080, 8081, 8888, 9080, 9090, 9100, 50051))
-_ONE_WAY_NUMBERS = frozenset((514, 601, 2003, 2004, 2023, 2024, 4242, 5140, 5170, 8094, 8125, 9109, 9125, 12201, 24224))
-"""Syslog, Graphite, OpenTSDB, Fluent, Telegraf, StatsD and GELF: their senders may close without awaiting a reply."""
 _WEB_NAME = re.compile(r"http(?!s)|grpc|web(?!secure|hook)|metrics|\b(api|rest|ui)\b")
 
 
@@ -65,7 +63,7 @@ def may_be_http(port: ServicePort) -> bool:
 def list_likely_http(pod: Pod, inherited: str) -> set[int]:
     """Return the ports of a Pod for which its manifest suggests HTTP: by a probe, a name or a usual number.
 
-    Only there is HTTP looked for, since Envoy drops a connection that its caller closes before it is recognized.
+    Only there is HTTP looked for, since that delays servers that speak first, and senders that close at once.
     """
     declared = [item for container in pod.spec.containers for item in container.ports if item.protocol == "TCP"]
     likely = {item.container_port for item in declared if _suggests_http(item.name, item.container_port)}
@@ -97,8 +95,6 @@ def _without_opaque(pod: Pod, numbers: set[int], inherited: str) -> set[int]:
 
 
 def _suggests_http(name: str, *numbers: int) -> bool:
-    if not _ONE_WAY_NUMBERS.isdisjoint(numbers):  # These are often named `metrics`.
-        return port_protocol(ServicePort(name)) in _PROTOCOLS.values()
     return not _WEB_NUMBERS.isdisjoint(numbers) or _WEB_NAME.search(name) is not None
 
 

@@ -195,21 +195,18 @@ async def test_http_is_recognized_only_where_nothing_names_a_protocol(port, opti
         ({}, {}, False),
         ({"name": "carbon"}, {"readinessProbe": {"tcpSocket": {"port": 2003}}}, False),
         ({"name": "websecure"}, {"readinessProbe": {"httpGet": {"port": 2003, "scheme": "HTTPS"}}}, False),
-        ({"port": 80, "targetPort": 7003}, {}, True),
-        ({"name": "admin-api", "port": 7003}, {}, True),
-        ({"port": 80, "targetPort": 2003}, {}, False),  # Graphite's.
-        ({"name": "metrics"}, {"ports": [{"containerPort": 2003, "name": "metrics"}]}, False),
+        ({"port": 80, "targetPort": 2003}, {}, True),
+        ({"name": "admin-api"}, {}, True),
         ({}, {"ports": [{"containerPort": 2003, "name": "http"}]}, True),
         ({}, {"readinessProbe": {"grpc": {"port": 2003}}}, True),
     ],
 )
 async def test_http_is_looked_for_only_where_something_suggests_it(port, container, is_detected):
-    world, port = World(), {"port": 2003, **port}
-    _, chains = await list_ports(world, await add_pod(world, "web", "10.1.0.2", {"web": [port]}, **container))
-    assert (
-        chains[str(port.get("targetPort", port["port"]))].proxy.clusters[0].cluster.startswith("detection")
-        == is_detected
+    world = World()
+    _, chains = await list_ports(
+        world, await add_pod(world, "web", "10.1.0.2", {"web": [{"port": 2003, **port}]}, **container)
     )
+    assert chains["2003"].proxy.clusters[0].cluster.startswith("detection") == is_detected
 
 
 async def test_http_is_recognized_at_the_containers_ports_that_no_service_lists():

@@ -23,11 +23,7 @@ def check_protocols(
     if names:
         subject = f"Service {names[0]}" + (f" and {len(names) - 1} more" if len(names) > 1 else "")
         text = "at a port without a declared protocol, connections are balanced, logged and exported, not requests"
-        advice = (
-            "If it carries HTTP or gRPC, give the port that `appProtocol`. Otherwise give it `tcp`: "
-            "where its name or number suggests HTTP, a connection that the caller closes at once is lost."
-        )
-        yield Finding(DIFFERS, subject, text, advice)
+        yield Finding(DIFFERS, subject, text, "If it carries HTTP or gRPC, give the port that `appProtocol`.")
     if names and is_linkerd:
         text = "at a port without a declared protocol, l5d-client-id is not set, and a caller's own value may pass"
         yield Finding(DIFFERS, subject, text, "If a program trusts that header, give its port `appProtocol: http`.")
