@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.envoy import close_delay
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET
@@ -298,6 +299,18 @@ async def test_a_new_service_ends_no_connection_that_passes_the_pods_plugin_alre
     envoy.pod = envoy.pod._replace(further=(replace(admin, address="10.1.0.5"),))
     await envoy.update()
     assert before in envoy.chains("public") and any(b"5000" in chain[1] for chain in envoy.chains("public"))
+
+
+async def test_an_upgrade_that_adds_the_close_delay_ends_no_connection(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(close_delay, "is_supported", lambda _: False)
+        envoy = await start("", {"LocalServicePort": 8080, "Config": {"pod_address": {"undeclared_ports": [8080]}}})
+        envoy.pod = PodServices(ScopedID(envoy.proxy.id, ""), envoy.proxy)
+        await envoy.update()
+    older = envoy.chains("public")
+    await envoy.update()
+    assert older < envoy.chains("public")
+    assert all(close_delay.FILTER.encode() in chain[1] for chain in envoy.chains("public") - older)
 
 
 async def start_pod(protocol):
