@@ -38,6 +38,6 @@ async def probe_script(check: CheckType, tools: ProbeContext) -> Result:
 def _describe_start_error(program: str, error: OSError) -> str:
     if "/" in program:
         return file_text("fork/exec", program, error)
-    if isinstance(error, FileNotFoundError):
+    if isinstance(error, FileNotFoundError | PermissionError):  # The search has passed over what it may not run.
         return f'exec: "{program}": executable file not found in $PATH'
     return f'exec: "{program}": {system_text(error)}'

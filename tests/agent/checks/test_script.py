@@ -23,6 +23,13 @@ async def test_a_program_killed_by_a_signal_is_critical() -> None:
     assert (await probe_script(a_check(Args=["sh", "-c", "kill -9 $$"]), ProbeContext()))[0] == "critical"
 
 
+async def test_what_the_agent_may_not_run_in_its_path_counts_as_missing(tmp_path, monkeypatch) -> None:
+    (tmp_path / "unusable").touch(0o600)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(ProbeAborted, match="executable file not found in"):
+        await probe_script(a_check(Args=["unusable"]), ProbeContext())
+
+
 async def test_a_missing_program_is_critical() -> None:
     for program, output in (
         ("nosuch-program", 'exec: "nosuch-program": executable file not found in $PATH'),
