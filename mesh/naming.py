@@ -13,6 +13,7 @@ formats or takes apart such a name.
 """
 
 import functools
+import hashlib
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -558,9 +559,24 @@ def is_detection(name: str) -> bool:
     return name.startswith((detection(LOCAL_CLUSTER), detection(_DESTINATIONS)))
 
 
-def is_owned_detection(name: str) -> bool:
-    """Like `is_detection`, for a name that may be from `owned_name`."""
-    return is_detection(name) or is_detection(name.partition("~")[2])
+def inspecting_listener(front: str) -> str:
+    """Return the name of the internal listener that reads the first bytes for another; see `mesh.envoy.inspection`."""
+    return f"{front}{_INSPECTION}"
+
+
+def inspection_cluster(front: str) -> str:
+    """Return the name of the cluster that leads to an `inspecting_listener`."""
+    return f"{INSPECTION_STATS}_{hashlib.blake2b(front.encode(), digest_size=6).hexdigest()}"
+
+
+def is_inspection_cluster(name: str) -> bool:
+    """Return whether a name, which may be from `owned_name`, is that of an `inspection_cluster`."""
+    return bool(re.fullmatch(rf"(.*~)?{INSPECTION_STATS}_[0-9a-f]{{12}}", name))
+
+
+def is_behind_listener(name: str) -> bool:
+    """Return whether another listener leads to this one, whose name may be from `owned_name`."""
+    return is_detection(name) or is_detection(name.partition("~")[2]) or name.endswith(_INSPECTION)
 
 
 def is_outbound_detection(name: str) -> bool:
@@ -586,6 +602,8 @@ PUBLIC_LISTENER = "public_listener"
 PERMISSIVE_LISTENER = "permissive_public_listener"
 OUTBOUND_LISTENER = "outbound_listener"
 PREPARED_QUERY = "prepared_query"
+INSPECTION_STATS = "inspection"
+_INSPECTION = "#inspection"
 _DETECTION = "detection_"
 _DESTINATIONS = "destinations:"
 _EXPOSED_PATH = "exposed_path"

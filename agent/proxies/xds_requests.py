@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from mesh.envoy.versions import NO_WASM, WASM_RUNTIME
+from mesh.envoy.bootstrap.config import HAS_INTERNAL_LISTENERS
+from mesh.envoy.versions import INTERNAL_LISTENERS, NO_WASM, WASM_RUNTIME
 from model.namespaces import Stored, stored
 
 
@@ -63,7 +64,7 @@ class DeltaRequest(Protocol):
 
 
 def format_version(node: Node) -> str:
-    """Return the version of an Envoy, "" if it sent none. Each way in which its build is unusual follows a `+`."""
+    """Return the version of an Envoy, "" if it sent none. Each of its variants follows a `+`."""
     build = node.user_agent_build_version
     version = build.version
     if not version.major_number:
@@ -73,6 +74,8 @@ def format_version(node: Node) -> str:
         parts.append(library)
     if node.extensions and not any(extension.name == WASM_RUNTIME for extension in node.extensions):
         parts.append(NO_WASM)
+    if node.metadata.fields[HAS_INTERNAL_LISTENERS].string_value:
+        parts.append(INTERNAL_LISTENERS)
     return "+".join(parts)
 
 

@@ -1,7 +1,7 @@
 """Keeps the data of a caller that closes its connection before its protocol is recognized.
 
 Envoy drops a connection that is closed while a listener filter waits. So the chains that lead to an internal listener
-of `mesh.envoy.detection` delay the close, and the data that comes with it, until that listener has stopped waiting.
+with such filters delay the close, and the data that comes with it, until that listener has stopped waiting.
 None of Envoy's own filters can do that; `close_delay.wat` is the source of the one that does.
 """
 
@@ -11,10 +11,12 @@ from typing import Any
 
 from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as network_wasm_pb2
 from envoy.extensions.wasm.v3 import wasm_pb2
+from google.protobuf import wrappers_pb2
 
 from mesh import naming
+from mesh.envoy import detection
 from mesh.envoy.extensions.filters import TCP_PROXY, insert_filter, position_at
-from mesh.envoy.messages import Message, named_config
+from mesh.envoy.messages import Message, named_config, pack
 from mesh.envoy.versions import WASM_RUNTIME, Release, describe_requirement, has_wasm, parse_release
 from mesh.snapshot.parts import FilterChain, Listener, TcpProxy
 
@@ -22,7 +24,9 @@ FILTER = "lictor.close_delay"
 MODULE = Path(__file__).with_suffix(".wasm")
 _RELEASE: Release = (1, 38)
 """The oldest release that a Pod needs anyway, and that the filter was tried with."""
-_UNSUPPORTED = describe_requirement("keeping connections that are closed at once", _RELEASE) + " with WebAssembly"
+_MARGIN = 0.02
+"""Seconds."""
+UNSUPPORTED = describe_requirement("keeping connections that are closed at once", _RELEASE) + " with WebAssembly"
 
 
 def is_supported(envoy_version: str) -> bool:
@@ -37,9 +41,9 @@ def add_close_delay(message: Message, listener: Listener, can_run: bool) -> tupl
     pairs = zip(listener.chains, message.filter_chains, strict=True)
     chains = [translated for chain, translated in pairs if _leads_to_detection(chain)]
     if chains and not can_run:
-        return (_UNSUPPORTED,)
+        return (UNSUPPORTED,)
     for chain in chains:
-        insert_filter(chain.filters, _make_filter(), position_at("BeforeLastMatch", TCP_PROXY))
+        insert_filter(chain.filters, make_filter(detection.TIMEOUT), position_at("BeforeLastMatch", TCP_PROXY))
     return ()
 
 
@@ -49,10 +53,13 @@ def _leads_to_detection(chain: FilterChain) -> bool:
 
 
 @functools.cache
-def _make_filter() -> dict[str, Any]:
+def make_filter(timeout: float) -> dict[str, Any]:
+    """Return the filter for the way to a listener that waits for so many seconds."""
+    delay = wrappers_pb2.BytesValue(value=round((timeout + _MARGIN) * 1e9).to_bytes(8, "little"))
+    code = {"local": {"inline_bytes": MODULE.read_bytes()}}
     config = wasm_pb2.PluginConfig(
         name="close_delay",
-        vm_config={"runtime": WASM_RUNTIME, "code": {"local": {"inline_bytes": MODULE.read_bytes()}}},
+        vm_config={"runtime": WASM_RUNTIME, "code": code, "configuration": pack(delay)},
         failure_policy=wasm_pb2.FAIL_OPEN,  # It decides about no access.
     )
     return named_config(FILTER, network_wasm_pb2.Wasm(config=config))

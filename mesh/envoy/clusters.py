@@ -82,7 +82,7 @@ def cluster_message(cluster: Cluster) -> Message:
     if cluster.discovery == "endpoints":
         message.eds_cluster_config.eds_config.CopyFrom(ads_source(cluster.initial_fetch_timeout))
     elif cluster.discovery == "internal":
-        lead_to_listener(message)
+        lead_to_listener(message, cluster.endpoints[0].address if cluster.endpoints else cluster.name)
     elif cluster.endpoints:
         message.load_assignment.CopyFrom(assignment_message(cluster.name, cluster.endpoints))
     if cluster.discovery in ("strict-dns", "logical-dns"):

@@ -4,6 +4,7 @@
 calls to hosts outside the mesh.
 """
 
+from collections.abc import Mapping
 from typing import Any
 
 from envoy.extensions.filters.common.set_filter_state.v3 import value_pb2
@@ -29,6 +30,8 @@ CALLER = "lictor.caller"
 DESTINATION_FILTER = "lictor.destination"
 _DESTINATION = "envoy.filters.listener.original_dst.local_ip"
 """The filter state in which Envoy expects the address that the caller of an internal listener has dialed."""
+SOURCE = "envoy.filters.listener.original_dst.remote_ip"
+"""That for the caller's own address."""
 _MAX_EARLY_BYTES = 16_384
 _CASE = named_config("preserve_case", preserve_case_pb2.PreserveCaseFormatterConfig(forward_reason_phrase=True))
 _HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
@@ -81,10 +84,10 @@ def _leave_unchanged(manager: Message) -> None:
     manager.http_filters[-1].typed_config.CopyFrom(pack(router_pb2.Router(suppress_envoy_headers=True)))
 
 
-def lead_to_listener(cluster: Message) -> None:
-    """Make a cluster lead to the internal listener with its name, and pass on the filter state."""
+def lead_to_listener(cluster: Message, listener: str) -> None:
+    """Make a cluster lead to an internal listener, and pass on the filter state."""
     cluster.load_assignment.cluster_name = cluster.name
-    address = {"envoy_internal_address": {"server_listener_name": cluster.name}}
+    address = {"envoy_internal_address": {"server_listener_name": listener}}
     cluster.load_assignment.endpoints.add().lb_endpoints.add(endpoint={"address": address})
     plain = named_config("envoy.transport_sockets.raw_buffer", raw_buffer_pb2.RawBuffer())
     transport = internal_upstream_pb2.InternalUpstreamTransport(transport_socket=plain)
@@ -104,9 +107,23 @@ def caller_filter() -> dict[str, Any]:
 
 def destination_filter() -> dict[str, Any]:
     """Return the network filter that tells an internal listener which address the caller has dialed."""
-    text = {"text_format_source": {"inline_string": "%DOWNSTREAM_LOCAL_ADDRESS%"}}
-    value = value_pb2.FilterStateValue(object_key=_DESTINATION, format_string=text, shared_with_upstream="ONCE")
-    return named_config(DESTINATION_FILTER, set_filter_state_pb2.Config(on_new_connection=[value]))
+    return _share_addresses(DESTINATION_FILTER, {_DESTINATION: "%DOWNSTREAM_LOCAL_ADDRESS%"})
+
+
+def addresses_filter() -> dict[str, Any]:
+    """Like `destination_filter`, with the caller's own address as well."""
+    formats = {_DESTINATION: "%DOWNSTREAM_LOCAL_ADDRESS%", SOURCE: "%DOWNSTREAM_REMOTE_ADDRESS%"}
+    return _share_addresses("lictor.addresses", formats)
+
+
+def _share_addresses(name: str, formats: Mapping[str, str]) -> dict[str, Any]:
+    values = (
+        value_pb2.FilterStateValue(
+            object_key=key, format_string={"text_format_source": {"inline_string": text}}, shared_with_upstream="ONCE"
+        )
+        for key, text in formats.items()
+    )
+    return named_config(name, set_filter_state_pb2.Config(on_new_connection=values))
 
 
 def await_handshake(proxy: Message) -> None:

@@ -7,15 +7,13 @@ replaced by an equivalent, or dropped if that does not widen access, or else mak
 `tests/mesh/envoy/fields.txt` has the first release of every field that lictor sends.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple
-
-from google.protobuf import any_pb2
 
 from mesh.envoy import detection, pod_addresses, pod_directory
 from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.http.route_filters import CORS
-from mesh.envoy.messages import Message, pack, unpack
+from mesh.envoy.messages import Message, change_messages, unpack
 from mesh.envoy.versions import Release, describe_requirement
 
 
@@ -41,46 +39,22 @@ def downgrade(message: Message, release: Release) -> tuple[str, ...]:
     if release >= _NEWEST_CHANGE:
         return ()
     lost: list[str] = []
-    _visit(message, release, lost)
-    return tuple(dict.fromkeys(lost))
 
-
-def _visit(message: Message, release: Release, lost: list[str]) -> bool:
-    """Downgrade a message and its nested messages; returns whether anything has changed."""
-    if isinstance(message, any_pb2.Any):
-        try:
-            inner = unpack(message)
-        except KeyError:  # A type that a user's patch names.
-            return False
-        if is_changed := _visit(inner, release, lost):
-            message.CopyFrom(pack(inner))
+    def rewrite(item: Message) -> bool:
+        is_changed = False
+        for change in _CHANGES.get(item.DESCRIPTOR.full_name, ()):
+            if release < change.release and change.is_used(item):
+                problem = describe_requirement(change.feature, change.release)
+                if change.rewrite is None:
+                    raise ValueError(problem)
+                change.rewrite(item)
+                is_changed = True
+                if not change.is_equivalent:
+                    lost.append(problem)
         return is_changed
-    is_changed = False
-    for change in _CHANGES.get(message.DESCRIPTOR.full_name, ()):
-        if release < change.release and change.is_used(message):
-            problem = describe_requirement(change.feature, change.release)
-            if change.rewrite is None:
-                raise ValueError(problem)
-            change.rewrite(message)
-            is_changed = True
-            if not change.is_equivalent:
-                lost.append(problem)
-    for child in _children(message):
-        is_changed |= _visit(child, release, lost)
-    return is_changed
 
-
-def _children(message: Message) -> Iterator[Message]:
-    for field, value in message.ListFields():
-        kind = field.message_type
-        if kind is None:
-            continue
-        if not field.is_repeated:
-            yield value
-        elif not kind.GetOptions().map_entry:
-            yield from value
-        elif kind.fields_by_name["value"].message_type is not None:
-            yield from value.values()
+    change_messages(message, rewrite, is_outermost_first=True)
+    return tuple(dict.fromkeys(lost))
 
 
 def _has(field: str) -> Callable[[Message], object]:

@@ -41,7 +41,10 @@ from mesh.envoy.tls import server_socket
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
 
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
-_HTTPS_PORT = 443
+HTTPS_PORT = 443
+ORIGINAL_DST = "envoy.filters.listener.original_dst"
+PROXY_PROTOCOL = "envoy.filters.listener.proxy_protocol"
+TLS_INSPECTOR = "envoy.filters.listener.tls_inspector"
 _KEEPALIVE_OPTIONS = (1, 9), (6, 6), (6, 4), (6, 5)
 """Linux's SO_KEEPALIVE, TCP_KEEPCNT, TCP_KEEPIDLE and TCP_KEEPINTVL, which accepted sockets inherit."""
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
@@ -82,7 +85,7 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         message.connection_balance_config.exact_balance.SetInParent()
     if naming.is_detection(listener.name):
         detection.make_internal(message, listener)
-    elif _may_wait_for_silent_callers(listener):
+    elif may_wait_for_silent_callers(listener):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
     return message
@@ -95,7 +98,7 @@ def log_unmatched(message: Message, listener: Listener, telemetry: Telemetry) ->
         message.default_filter_chain.filters.add(**named_config("envoy.filters.network.tcp_proxy", closing))
 
 
-def _may_wait_for_silent_callers(listener: Listener) -> bool:
+def may_wait_for_silent_callers(listener: Listener) -> bool:
     """Return whether Envoy waits for a handshake from callers that may wait for their server."""
     has_plain = any(chain.plain_only and isinstance(chain.proxy, TcpProxy) for chain in listener.chains)
     return has_plain or listener.is_transparent or len(listener.tls_ports) > 1
@@ -106,9 +109,9 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     if listener.proxy_protocol:
         is_optional = listener.proxy_protocol == "optional"
         header = proxy_protocol_pb2.ProxyProtocol(allow_requests_without_proxy_protocol=is_optional)
-        yield named_config("envoy.filters.listener.proxy_protocol", header)
+        yield named_config(PROXY_PROTOCOL, header)
     if listener.redirected or listener.tls_ports:
-        yield named_config("envoy.filters.listener.original_dst", original_dst_pb2.OriginalDst())
+        yield named_config(ORIGINAL_DST, original_dst_pb2.OriginalDst())
     if listener.finds_pods:
         yield from pod_directory.listener_filters()
     inspected_ports = {chain.port for chain in listener.chains if chain.tls is None and _needs_client_hello(chain)}
@@ -116,9 +119,9 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     if listener.reads_server_names:
         inspected_ports.update(listener.tls_ports or (chain.port for chain in listener.chains if chain.tls is not None))
     if listener.is_transparent:
-        inspected_ports.add(_HTTPS_PORT)
+        inspected_ports.add(HTTPS_PORT)
     if inspected_ports:
-        inspector = named_config("envoy.filters.listener.tls_inspector", tls_inspector_pb2.TlsInspector())
+        inspector = named_config(TLS_INSPECTOR, tls_inspector_pb2.TlsInspector())
         # It waits for the caller's data, so it would delay protocols in which the server speaks first.
         if 0 not in inspected_ports:
             inspector["filter_disabled"] = {"not_match": _match_ports(inspected_ports)}

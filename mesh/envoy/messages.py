@@ -1,7 +1,7 @@
 """Helpers of all translations: packed messages, durations, the source of further resources."""
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from envoy.config.core.v3 import config_source_pb2, extension_pb2
@@ -37,6 +37,37 @@ def unpack(wrapped: Message) -> Message:
     """Return a packed message; its module must be loaded."""
     descriptor = descriptor_pool.Default().FindMessageTypeByName(wrapped.TypeName())
     return message_factory.GetMessageClass(descriptor).FromString(wrapped.value)
+
+
+def change_messages(message: Message, change: Callable[[Message], bool], is_outermost_first: bool) -> bool:
+    """Call `change` for a message and all that are nested or packed in it; both return whether anything has changed."""
+    if isinstance(message, any_pb2.Any):
+        try:
+            inner = unpack(message)
+        except KeyError:  # A type that a user's patch names.
+            return False
+        if is_changed := change_messages(inner, change, is_outermost_first):
+            message.CopyFrom(pack(inner))
+        return is_changed
+    is_changed = is_outermost_first and change(message)
+    for child in _list_children(message):
+        is_changed |= change_messages(child, change, is_outermost_first)
+    if not is_outermost_first:
+        is_changed |= change(message)
+    return is_changed
+
+
+def _list_children(message: Message) -> Iterator[Message]:
+    for field, value in message.ListFields():
+        kind = field.message_type
+        if kind is None:
+            continue
+        if not field.is_repeated:
+            yield value
+        elif not kind.GetOptions().map_entry:
+            yield from value
+        elif kind.fields_by_name["value"].message_type is not None:
+            yield from value.values()
 
 
 def named_config(name: str, config: Message) -> dict[str, Any]:

@@ -148,15 +148,18 @@ def _listener_address(listener: Resource) -> bytes:
 def _rename_resource(owner: str, kind: str, resource: Resource, network: Network | None) -> Resource:
     body = discovery_pb2.Resource.FromString(resource.encoded).resource
     message = unpack(body)
+    stat_prefix = message.stat_prefix if kind == LISTENER and message.HasField("internal_listener") else ""
     _prefix_names(message, owner)
+    if stat_prefix:  # It stands for an address.
+        message.stat_prefix = stat_prefix
     is_common = kind == FILTER and naming.is_module_filter(resource.name)
     name = resource.name if is_common else naming.owned_name(owner, resource.name)
     if kind == FILTER:
         message.name = name
     if network is not None:
         _set_network(message, kind, network)
-        if kind == LISTENER:
-            message.name = name
+    if kind == LISTENER and (network is not None or message.HasField("internal_listener")):
+        message.name = name
     elif kind == LISTENER:
         name = resource.name
     layout = resource.layout and msgspec.structs.replace(

@@ -69,6 +69,12 @@ def add_counting(message: Message, listener: Listener, kind: str) -> bool:
     return True
 
 
+def report_open_connections(proxy: Message) -> None:
+    """Let a TCP proxy whose calls are counted elsewhere say that its chain is in use."""
+    proxy.access_log.append(_log("out", _at("TcpPeriodic"), _CHAIN, {"open": ""}))
+    proxy.access_log_options.access_log_flush_interval.CopyFrom(duration(OPEN_INTERVAL))
+
+
 def _labels(side: str, route: str = "") -> dict[str, str]:
     labels = {"cluster": "%UPSTREAM_CLUSTER_RAW%"}
     if side == "in":

@@ -105,6 +105,8 @@ class EnvoyReport:
 
 def _classify(kind: str, labels: Mapping[str, str]) -> tuple[str, ...] | None:
     """Return the fields of an observation that a counter adds to; None if it is not about a call."""
+    if kind == "open" and "cluster" not in labels:
+        return None
     is_denied = labels.get("details", "").startswith(_REFUSALS) or _CALLER_REFUSED in labels.get("tls", "")
     is_denied |= "listener" in labels and labels.get("cluster") == "-"  # Its chain refuses all callers.
     if kind == "unusual":

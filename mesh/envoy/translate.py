@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh import naming
-from mesh.envoy import close_delay, pod_directory
+from mesh.envoy import close_delay, inspection, pod_directory
 from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
 from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
@@ -61,12 +61,13 @@ from mesh.envoy.resource import (
     Resources,
     with_resources,
 )
-from mesh.envoy.retention.admissions import Admission, ListenerLayout, describe_admissions
+from mesh.envoy.retention.admissions import RELAY, Admission, ListenerLayout, describe_admissions
 from mesh.envoy.retention.chains import mark_revocations, prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
 from mesh.envoy.versions import Release, describe_requirement, parse_release
-from mesh.extensions.rules import COMBINED, ISTIO_METRICS
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS, TELEMETRY
+from mesh.policies.conditions import SOURCE_IP
 from mesh.requests import Normalization
 from mesh.snapshot.parts import (
     Cluster,
@@ -89,6 +90,7 @@ log = logging.getLogger("lictor.mesh.envoy")
 
 CACHE_SIZE = 16_384
 """Maximum number of cached resources of each kind; a cluster takes about 1 KB, 100 endpoints 3 KB."""
+_LOGGING_EXTENSIONS = (TELEMETRY, "builtin/otel-access-logging")
 
 
 def translate_snapshot(
@@ -134,11 +136,11 @@ def translate_snapshot(
         own = tuple(item for item in revocations if tls is not None and tls.mesh and item[0] == tls.peer)
         return _translate_cluster(cluster, for_clusters, envoy_version, location, own, names_spans)
 
-    def make_listener(listener: Listener) -> Resource:
+    def make_listener(listener: Listener, half: inspection.Half | None) -> Resource:
         counted_kind = snapshot.kind if counts_traffic else None
         admissions = describe_admissions(listener, tables_by_name, clusters_by_name, revocations)
         listener = listener_with_groups(listener, envoy_version)
-        envoy = release, counted_kind, close_delay.is_supported(envoy_version)
+        envoy = release, counted_kind, close_delay.is_supported(envoy_version), half
         if naming.is_detection(listener.name):  # Logs and the other extensions are in the chains that lead to it.
             for_requests = select_request_plugins(combined)
             return _translate_listener(listener, admissions, Telemetry(), (), for_requests, *envoy)
@@ -161,7 +163,9 @@ def translate_snapshot(
     issuers = sorted(
         providers, key=lambda item: (order.index(item.name) if item.name in order else len(order), item.name)
     )
-    clusters = (*snapshot.clusters, *extension_clusters(selected), *key_clusters(issuers))
+    has_logs = telemetry.access_log is not None or any(item.name in _LOGGING_EXTENSIONS for item in selected)
+    listeners, relay_clusters = inspection.split_listeners(snapshot.listeners, envoy_version, has_logs, problem)
+    clusters = (*snapshot.clusters, *extension_clusters(selected), *key_clusters(issuers), *relay_clusters)
     if admin is not None:
         clusters = tuple(guard_cluster(cluster, admin, problem) for cluster in clusters)
     # Keys are not cached.
@@ -169,8 +173,8 @@ def translate_snapshot(
     has_system_roots = any(secret.name == SYSTEM_ROOTS for secret in result[SECRET])
     for cluster in clusters:
         add(CLUSTER, f"cluster {cluster.name}", functools.partial(make_cluster, cluster))
-    for listener in snapshot.listeners:
-        add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener))
+    for listener, half in listeners:
+        add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener, half))
     for cluster in (item for item in clusters if item.relays_to):
         add(LISTENER, f"listener {cluster.name}", functools.partial(_translate_relay_listener, cluster))
     for server in snapshot.name_servers:
@@ -334,6 +338,7 @@ def _encode_listener(
     release: Release,
     counted_kind: str | None,
     can_delay_closes: bool,
+    half: inspection.Half | None,
 ) -> Resource:
     """Translate a listener. `counted_kind` is the kind of its proxy, if that counts traffic."""
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
@@ -347,6 +352,11 @@ def _encode_listener(
             mark_revocations(chain, admissions[0].revocations)
         return _encode(listener.name, message, release)._replace(decides_access=listener.chains[0].tls is not None)
     problems = close_delay.add_close_delay(message, listener, can_delay_closes)
+    if half is not None and half.role == "front":
+        listener = inspection.make_front(message, listener, half, is_counted)
+        admissions = (RELAY,) * len(half.relays) + admissions
+    elif half is not None:
+        inspection.make_inspecting(message, listener, half)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
     resource = _encode(listener.name, message, release)
@@ -384,6 +394,8 @@ def _translate_route_table(
     extend_routes(message, table, envoy_version)
     if table.providers or (table.authorization is not None and table.authorization.matches_paths):
         refuse_unnormalized(message, normalization)
+    if table.authorization and table.authorization.has_condition(SOURCE_IP) and inspection.is_used(envoy_version):
+        inspection.match_relayed_sources(message)  # Already before a listener is split, which may be sent first.
     return _encode(table.name, message, parse_release(envoy_version))
 
 

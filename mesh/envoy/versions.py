@@ -22,6 +22,8 @@ INTERNAL_RESETS: Release = (1, 40)
 WASM_RUNTIME = "envoy.wasm.runtime.v8"
 NO_WASM = "no-wasm"
 """Follows a `+` in the version of an Envoy that was built without the `WASM_RUNTIME`, after its TLS library if any."""
+INTERNAL_LISTENERS = "internal-listeners"
+"""Likewise, if its bootstrap configuration announces those, as lictor's does from 0.9 on."""
 _LATEST: Release = (1 << 32, 0)
 
 
@@ -38,9 +40,14 @@ def has_wasm(envoy_version: str) -> bool:
     return NO_WASM not in envoy_version.split("+")
 
 
+def has_internal_listeners(envoy_version: str) -> bool:
+    """Return whether an Envoy has announced `INTERNAL_LISTENERS`."""
+    return INTERNAL_LISTENERS in envoy_version.split("+")
+
+
 def has_usual_tls_library(envoy_version: str) -> bool:
     """Return whether an Envoy's version names no TLS library."""
-    return all(variant == NO_WASM for variant in envoy_version.split("+")[1:])
+    return all(variant in (NO_WASM, INTERNAL_LISTENERS) for variant in envoy_version.split("+")[1:])
 
 
 def format_release(release: Release) -> str:

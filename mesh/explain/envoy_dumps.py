@@ -101,6 +101,8 @@ class Dump:
                 upstream = self._read_upstream(upstream_name, addresses, chain)
                 if not addresses and upstream.clusters == (PASSTHROUGH_CLUSTER,):
                     continue  # It takes the calls that match no upstream.
+                if any(map(naming.is_inspection_cluster, upstream.clusters)):
+                    continue  # The listener behind it has the upstream.
                 if upstream not in reported:  # It is listed for both IPv4 and IPv6.
                     reported.add(upstream)
                     yield upstream

@@ -33,6 +33,8 @@ ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 SIDECAR_FOR = "sidecar_for"
 """The key in `node.metadata` with the ID of a sidecar's service, by which commands find its Envoy."""
+HAS_INTERNAL_LISTENERS = "lictor_internal_listeners"
+"""The key in `node.metadata` of an Envoy whose listeners may be split; see `mesh.envoy.inspection`."""
 ADMIN_PORT, METRICS_LISTENER = "lictor_admin_port", "lictor_metrics"
 """The keys in `node.metadata` by which an agent finds the metrics; see `agent.proxies.monitoring.envoy_metrics`."""
 KEEPALIVE = {"interval": "13s", "interval_jitter": {"value": 15}, "timeout": "12s"}
@@ -282,7 +284,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     }
     if bootstrap.release is not None:
         _declare_no_connection_limit(document, bootstrap.release)
-    if bootstrap.pod or bootstrap.whole_host or bootstrap.is_api_gateway:
+    if bootstrap.pod or bootstrap.whole_host or bootstrap.is_api_gateway or not bootstrap.for_others:
         enable_internal_listeners(document, bootstrap.release)
     if sinks:
         document["stats_sinks"] = sinks
@@ -316,12 +318,13 @@ def _declare_no_connection_limit(document: dict[str, Any], release: Release) -> 
 
 
 def enable_internal_listeners(document: dict[str, Any], release: Release | None) -> None:
-    """For `mesh.snapshot.pod.detection` and `mesh.envoy.inner_tls`.
+    """For `mesh.envoy.detection`, `mesh.envoy.inner_tls` and `mesh.envoy.inspection`.
 
     Their connections must not end with a reset, which drops the last response.
     """
     config = {"@type": f"{_TYPE}extensions.bootstrap.internal_listener.v3.InternalListener"}
     document["bootstrap_extensions"] = [{"name": "envoy.bootstrap.internal_listener", "typed_config": config}]
+    document["node"].setdefault("metadata", {})[HAS_INTERNAL_LISTENERS] = "true"
     if release is None or release >= INTERNAL_RESETS:
         runtime = document["layered_runtime"]["layers"][0]["static_layer"]
         runtime["envoy.reloadable_features.enable_send_rst_on_user_space_socket"] = False

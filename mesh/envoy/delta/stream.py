@@ -44,7 +44,7 @@ from mesh.envoy.resource import (
     select,
     with_resources,
 )
-from mesh.naming import is_handover_filter, is_owned_detection
+from mesh.naming import is_behind_listener, is_handover_filter
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
@@ -434,7 +434,7 @@ class DeltaStream:
             return list(changed)
         # A connection fails if its chain leads to an internal listener that still waits for its routes.
         if kind == LISTENER and state.was_sent:
-            internal = [name for name in changed if is_owned_detection(name) and state.version(name) is None]
+            internal = [name for name in changed if is_behind_listener(name) and state.version(name) is None]
             if internal:
                 return internal
         # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no endpoints.
@@ -462,7 +462,7 @@ class DeltaStream:
         if kind == FILTER:  # Envoy returns to the default of a filter.
             return list(filter(is_handover_filter, unused))
         # An internal listener stays until the chain that leads to it has gone.
-        return [name for name in unused if not (state.outdated and is_owned_detection(name))]
+        return [name for name in unused if not (state.outdated and is_behind_listener(name))]
 
     def _must_delay_last(self, kind: str) -> bool:
         """Return whether something else has to be sent before the resources of a kind that come last."""

@@ -79,6 +79,10 @@ class Admission(Part, frozen=True):
     """Those of the `excepted_ports` at which an extension decides that does not see its calls."""
 
 
+RELAY = Admission(("relay",), is_delegated=True)
+"""That of a relay in `mesh.envoy.inspection`. It always stays: the listener behind it ends denied connections."""
+
+
 class ListenerLayout(Part, frozen=True, weakref=True, gc=True):
     """What is needed to compare a translated listener with its next version."""
 
@@ -311,7 +315,7 @@ def find_allowed(chains: Iterable[tuple[str, Admission]], layout: ListenerLayout
             by_purpose.setdefault(purpose, []).append(admission)
     allowed, has_revoked = {}, False
     for chain, admission in chains:
-        if by_name.get(chain) == admission:
+        if admission in (by_name.get(chain), RELAY):
             allowed[chain] = admission
             continue
         others = filter(None, map(by_purpose.get, (*admission.purposes, *admission.fallbacks)))

@@ -58,8 +58,8 @@ class Handler(BaseHTTPRequestHandler):
 class HttpServer:
     """A service that reads requests, in threads of its own."""
 
-    def __init__(self, handler: type[StreamRequestHandler], tls: ssl.SSLContext | None = None) -> None:
-        self._server = ThreadingHTTPServer((HOST, 0), handler)
+    def __init__(self, handler: type[StreamRequestHandler], tls: ssl.SSLContext | None = None, port: int = 0) -> None:
+        self._server = ThreadingHTTPServer((HOST, port), handler)
         if tls is not None:
             self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
         self._server.daemon_threads = True
@@ -103,13 +103,27 @@ class HttpApp(HttpServer):
         super().__init__(Telling, tls)
 
 
+class Collector(HttpServer):
+    """Notes what each connection has sent, and never replies."""
+
+    def __init__(self, port=0):
+        messages = self.messages = []
+
+        class Reader(StreamRequestHandler):
+            def handle(self):
+                messages.append(self.rfile.read())
+
+        super().__init__(Reader, port=port)
+        self._server.socket.listen(1000)
+
+
 class TcpApp:
     """A service that speaks first, then echoes."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, port: int = 0) -> None:
         self._name = name
         self.connections = 0
-        self._socket = socket.create_server((HOST, 0))
+        self._socket = socket.create_server((HOST, port))
         self.port = self._socket.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
 

@@ -15,7 +15,7 @@ from cryptography import x509
 
 from mesh.envoy.bootstrap.config import enable_internal_listeners
 from mesh.envoy.translate import translate_snapshot
-from mesh.envoy.versions import MIN_RELEASE
+from mesh.envoy.versions import INTERNAL_LISTENERS, MIN_RELEASE, TESTED_VERSION
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity
 from mesh.services.pod_addresses import has_pod_address
@@ -41,7 +41,7 @@ class Stand(World):
         super().__init__()
         self.folder = folder
         self.plane = ControlPlane()
-        self.envoy_version = ""
+        self.envoy_version = f"{TESTED_VERSION}+{INTERNAL_LISTENERS}"
         """The version that resources are made for."""
         self._key = certificates.generate_key()
         self._root = certificates.create_root(self._key, TRUST, 7, time.time(), 3600, "test")
@@ -116,8 +116,8 @@ class Stand(World):
             snapshot = await self.compose(service, pod)
             self.plane.set(name, translate_snapshot(snapshot, envoy_version=self.envoy_version))
             if not any(part.custom for part in (*snapshot.listeners, *snapshot.clusters)):
-                for minor in (MIN_RELEASE[1], 28, 99):
-                    resources = translate_snapshot(snapshot, lambda _: None, f"1.{minor}.0")
+                for minor in (MIN_RELEASE[1], 28, 38, 99):
+                    resources = translate_snapshot(snapshot, lambda _: None, f"1.{minor}.0+{INTERNAL_LISTENERS}")
                     unknown = unknown_fields(resources, (1, minor))
                     assert not unknown, f"Envoy 1.{minor} may not know these; see fields.py: {sorted(unknown)}"
 

@@ -10,6 +10,7 @@ from envoy.config.core.v3 import base_pb2
 
 from agent.proxies.xds_requests import format_version
 from mesh.envoy import close_delay, detection
+from mesh.envoy.messages import unpack
 from mesh.envoy.resource import LISTENER
 from mesh.envoy.retention.state import parse_listener
 from mesh.envoy.translate import translate_snapshot
@@ -25,7 +26,7 @@ CONTINUE, PAUSE = 0, 1
 class Host:
     """Runs the module with a clock of its own."""
 
-    def __init__(self, max_bytes=-1):
+    def __init__(self, max_bytes=-1, timeout=detection.TIMEOUT):
         self.now, self.tick_period, self.resumed, self.ended = 0.0, 0, [], set()
         self._store = store = wasmtime.Store()
         store.set_limits(memory_size=max_bytes)
@@ -33,8 +34,16 @@ class Host:
         calls = self._set_tick_period, self._select, self._resume
         imports = [wasmtime.Func(store, wasmtime.FuncType([i32], [i32]), call) for call in calls]
         imports.append(wasmtime.Func(store, wasmtime.FuncType([i32, i64, i32], [i32]), self._read_clock))
+        imports.append(wasmtime.Func(store, wasmtime.FuncType([i32] * 5, [i32]), self._read_buffer))
         module = wasmtime.Module(store.engine, close_delay.MODULE.read_bytes())
         self._exports = wasmtime.Instance(store, module, imports).exports(store)
+        self._setting = unpack(unpack(close_delay.make_filter(timeout)["typed_config"]).config.vm_config.configuration)
+        assert self.call("vm_start", 1, len(self._setting.value))
+
+    def _read_buffer(self, *_):
+        address = self.call("memory_allocate", len(self._setting.value))
+        self._exports["memory"].write(self._store, self._setting.value, address)
+        return 0
 
     def _set_tick_period(self, milliseconds):
         self.tick_period = milliseconds
@@ -79,6 +88,16 @@ def test_a_close_is_delayed_until_the_listener_has_stopped_waiting():
     assert host.tick(2.5 * detection.TIMEOUT) == [2, 4] and not host.tick_period
 
 
+def test_the_delay_is_short_once_the_listener_has_had_enough_bytes():
+    host = Host(timeout=1)
+    for connection, size in ((2, 4), (3, 5)):
+        host.call("downstream_data", connection, size, 0)
+        host.close(connection)
+    host.call("downstream_data", 4, 100, 1)
+    assert host.tick(0.2) == host.tick(1) == [3] and host.tick_period
+    assert host.tick(1.1) == [3, 2, 4] and not host.tick_period
+
+
 def test_a_close_after_a_reply_passes_at_once():
     host = Host()
     assert host.call("upstream_data", 2, 9, 0) == CONTINUE
@@ -87,9 +106,9 @@ def test_a_close_after_a_reply_passes_at_once():
 
 
 def test_the_queue_grows_and_without_memory_a_close_still_passes():
-    host = Host(max_bytes=2 * 65536)
-    delayed = [connection for connection in range(2, 7000) if host.close(connection) == PAUSE]
-    assert 6000 < len(delayed) < 6998 and host.tick(1) == delayed
+    host = Host(max_bytes=3 * 65536)
+    delayed = [connection for connection in range(2, 9000) if host.close(connection) == PAUSE]
+    assert 8000 < len(delayed) < 8998 and host.tick(1) == delayed
 
 
 def describe_envoy(minor, extensions, library="BoringSSL"):

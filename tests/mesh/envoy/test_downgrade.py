@@ -16,9 +16,9 @@ from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import CLUSTER, LISTENER, ROUTES, Resources
 from mesh.envoy.translate import translate_snapshot
-from mesh.envoy.versions import MIN_RELEASE
+from mesh.envoy.versions import INTERNAL_LISTENERS, MIN_RELEASE
 from mesh.pod_proxies import Network
-from mesh.policies.authorization import Authorization, JwtProvider, Policy, Rule
+from mesh.policies.authorization import AttributeMatch, Authorization, JwtProvider, Policy, PolicyMatch, Rule
 from mesh.snapshot import parts
 from tests.mesh.envoy.fields import RELEASES, sent_fields, unknown_fields
 from tests.mesh.envoy.issuer import issuer
@@ -26,6 +26,8 @@ from tests.mesh.envoy.issuer import issuer
 TOKEN = requests.JwtRequirement("okta", ((("role",), "admin"),))
 PROVIDER = JwtProvider("okta", json.dumps({**issuer("okta")[0], "ClaimHeaders": {"x-user": "sub"}}))
 RULES = Authorization("web", "a.consul", (Rule("shop", action="allow", jwt=(TOKEN,)),), False, providers=(PROVIDER,))
+FROM_NEARBY = PolicyMatch((((AttributeMatch("source.ip", values=("10.0.0.0/8",)),),),))
+BY_ADDRESS = Authorization("web", "a.consul", policies=(Policy("default/near", "deny", (FROM_NEARBY,)),), plain=True)
 TO_APP = (requests.WeightedCluster("local_app"),)
 TO_DETECTION = (requests.WeightedCluster("detection_local_app"),)
 AUTHORIZER = {"Target": {"URI": "127.0.0.1:9000"}, "AuthorizationRequest": {"AllowedHeaders": [{"Exact": "x-id"}]}}
@@ -50,6 +52,7 @@ SNAPSHOT = parts.Snapshot(
                 parts.FilterChain(parts.UdpTunnel("local_app", RULES, 9), "in", protocols=(parts.TUNNEL_PROTOCOL,)),
                 parts.FilterChain(parts.TcpProxy(TO_DETECTION), "in", parts.ServerTls(), ("80",)),
                 parts.FilterChain(parts.TcpProxy(TO_APP, pod_address="10.1.0.5"), "in", parts.ServerTls(), ("90",)),
+                parts.FilterChain(parts.TcpProxy(TO_APP, authorization=BY_ADDRESS), "in", plain_only=True),
             ),
         ),
     ),
@@ -86,7 +89,7 @@ SNAPSHOT = parts.Snapshot(
 def translate(minor: int) -> tuple[Resources, list[str]]:
     problems: list[str] = []
     with_metrics = msgspec.structs.replace(SNAPSHOT, telemetry=parts.Telemetry(workload=parts.WorkloadLabels("web")))
-    return translate_snapshot(with_metrics, problems.append, f"1.{minor}.0"), problems
+    return translate_snapshot(with_metrics, problems.append, f"1.{minor}.0+{INTERNAL_LISTENERS}"), problems
 
 
 def message(resources: Resources, kind: str, name: str) -> Message:

@@ -8,7 +8,6 @@ import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from socketserver import StreamRequestHandler
 
 import pytest
 
@@ -21,7 +20,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.requests import WeightedCluster
 from mesh.snapshot.dependencies import Identity
 from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, TcpProxy
-from tests.mesh.envoy.apps import HOST, HttpServer, TcpApp, envoy_binary
+from tests.mesh.envoy.apps import HOST, Collector, TcpApp, envoy_binary
 from tests.mesh.envoy.fields import unknown_fields
 from tests.support.process import free_ports
 
@@ -153,19 +152,6 @@ async def test_a_recognized_request_and_its_last_response_pass_unchanged(stand):
     assert b"secret" in response and b"Server: BaseHTTP" in response and b"envoy" not in response
     assert list(program.requests[-1][1]) == ["Host", "SOAPAction", "x-forwarded-proto"]
     assert "http.detected.downstream_rq_2xx: 1" in stand.stats("web-sidecar-proxy", "detected")
-
-
-class Collector(HttpServer):
-    """Notes what each connection has sent, and never replies."""
-
-    def __init__(self):
-        messages = self.messages = []
-
-        class Reader(StreamRequestHandler):
-            def handle(self):
-                messages.append(self.rfile.read())
-
-        super().__init__(Reader)
 
 
 def send_and_half_close(context, port, data):
