@@ -17,21 +17,19 @@ from mesh import naming
 from mesh.envoy import detection
 from mesh.envoy.extensions.filters import TCP_PROXY, insert_filter, position_at
 from mesh.envoy.messages import Message, named_config, pack
-from mesh.envoy.versions import WASM_RUNTIME, Release, describe_requirement, has_wasm, parse_release
+from mesh.envoy.versions import CLOSE_DELAY, WASM_RUNTIME, describe_requirement, has_wasm, parse_release
 from mesh.snapshot.parts import FilterChain, Listener, TcpProxy
 
 FILTER = "lictor.close_delay"
 MODULE = Path(__file__).with_suffix(".wasm")
-_RELEASE: Release = (1, 38)
-"""The oldest release that a Pod needs anyway, and that the filter was tried with."""
 _MARGIN = 0.02
 """Seconds."""
-UNSUPPORTED = describe_requirement("keeping connections that are closed at once", _RELEASE) + " with WebAssembly"
+UNSUPPORTED = describe_requirement("keeping connections that are closed at once", CLOSE_DELAY) + " with WebAssembly"
 
 
 def is_supported(envoy_version: str) -> bool:
     """Return whether an Envoy can run the filter."""
-    return parse_release(envoy_version) >= _RELEASE and has_wasm(envoy_version)
+    return parse_release(envoy_version) >= CLOSE_DELAY and has_wasm(envoy_version)
 
 
 def add_close_delay(message: Message, listener: Listener, can_run: bool) -> tuple[str, ...]:

@@ -20,13 +20,11 @@ from mesh.envoy.extensions.filters import TCP_PROXY
 from mesh.envoy.listeners import HTTPS_PORT, ORIGINAL_DST, PROXY_PROTOCOL, TLS_INSPECTOR, may_wait_for_silent_callers
 from mesh.envoy.messages import Message, change_messages, duration, named_config
 from mesh.envoy.traffic import report_open_connections
-from mesh.envoy.versions import Release, format_release, has_internal_listeners, parse_release
+from mesh.envoy.versions import KEEPS_EARLY_CLOSES, has_internal_listeners, parse_release
 from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import PLAIN_TIMEOUT, Cluster, Endpoint, FilterChain, Listener, TcpProxy
 
-_MENDED: Release = (1, 41)
-"""The first release that looks at the data before it handles the close (envoyproxy/envoy#48677)."""
-_UNSUPPORTED = f"{close_delay.UNSUPPORTED}, started by lictor 0.9 or later, or else Envoy {format_release(_MENDED)}"
+_UNSUPPORTED = f"{close_delay.UNSUPPORTED}, and a bootstrap configuration of lictor 0.9 for that release"
 _INTERNAL_FIELDS = frozenset(
     (
         *(
@@ -57,7 +55,7 @@ class Half(NamedTuple):
 def is_used(envoy_version: str) -> bool:
     """Return whether the listeners of an Envoy are split."""
     is_able = close_delay.is_supported(envoy_version) and has_internal_listeners(envoy_version)
-    return is_able and parse_release(envoy_version) < _MENDED
+    return is_able and parse_release(envoy_version) < KEEPS_EARLY_CLOSES
 
 
 def split_listeners(
@@ -66,7 +64,7 @@ def split_listeners(
     """Return the listeners for an Envoy, and the clusters that lead from the fronts to the inspecting ones."""
     result, clusters = list[tuple[Listener, Half | None]](), []
     for listener in listeners:
-        is_affected = parse_release(envoy_version) < _MENDED and _is_at_risk(listener)
+        is_affected = parse_release(envoy_version) < KEEPS_EARLY_CLOSES and _is_at_risk(listener)
         if is_affected and is_used(envoy_version):
             result += _split(listener, logs_server_names)
             clusters.append(_relay_cluster(listener))

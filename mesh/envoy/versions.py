@@ -17,6 +17,10 @@ TOKEN_RENEWAL: Release = (1, 37)
 """The first release that can write access logs at once, as `mesh.envoy.bootstrap.token_filter` needs."""
 RETIRED_CHAINS: Release = (1, 37)
 """The first release in which a filter can ask its caller to reconnect; see `mesh.envoy.retention`."""
+CLOSE_DELAY: Release = (1, 38)
+"""The oldest release that gets `mesh.envoy.close_delay`; a Pod needs it anyway."""
+KEEPS_EARLY_CLOSES: Release = (1, 41)
+"""The first release whose listener filters see the data before a close (envoyproxy/envoy#48677)."""
 INTERNAL_RESETS: Release = (1, 40)
 """From this release on, closing a connection of an internal listener resets it."""
 WASM_RUNTIME = "envoy.wasm.runtime.v8"

@@ -55,7 +55,7 @@ from mesh.envoy.bootstrap.config import (
     bind_address,
     compose_bootstrap,
 )
-from mesh.envoy.versions import MIN_RELEASE, Release, format_release
+from mesh.envoy.versions import CLOSE_DELAY, MIN_RELEASE, Release, format_release
 from mesh.proxy_code import KEY_HOLDING_KINDS
 from model.go.errors import go_text
 from model.kinds import ServiceKind
@@ -86,7 +86,7 @@ def run(flags: Flags) -> int:
             return _run_as_unit(flags)
         if not flags["bootstrap"]:
             _run_envoy(flags)
-        settings = with_traffic_key(_collect_settings(flags)._replace(for_others=True))
+        settings = with_traffic_key(_collect_settings(flags)._replace(for_others=True, release=_read_release(flags)))
         print(json.dumps(compose_bootstrap(settings), indent=2))
         if sys.stderr.isatty():  # Consul writes nothing there, and scripts may rely on that.
             options = " ".join(drain_options(()))
@@ -94,6 +94,13 @@ def run(flags: Flags) -> int:
         return 0
     except BootstrapError as error:
         raise CommandError(f"failed to generate the bootstrap configuration: {error}") from None
+
+
+def _read_release(flags: Flags) -> Release | None:
+    """Return the release in `-envoy-version`. Scripts for Consul may pass anything there, so older ones are ignored."""
+    match = re.match(r"v?(\d{1,3})\.(\d{1,3})\b", flags["envoy-version"])
+    release = (int(match[1]), int(match[2])) if match else None
+    return release if release is not None and release >= CLOSE_DELAY else None
 
 
 def _run_as_unit(flags: Flags) -> int:
@@ -108,7 +115,7 @@ def _run_as_unit(flags: Flags) -> int:
 
 def _run_envoy(flags: Flags) -> NoReturn:
     binary = find_binary(flags["envoy-binary"])
-    release = None if flags["ignore-envoy-compatibility"] else check_version(binary)
+    release = _read_release(flags) if flags["ignore-envoy-compatibility"] else check_version(binary)
     settings = with_traffic_key(_collect_settings(flags)._replace(release=release))
     if not settings.settings.get(TEMPLATE_SETTING):  # A template may reach the agent in another way.
         check_grpc_port(flags, GrpcPort(settings.agent, settings.agent_ca))

@@ -342,7 +342,10 @@ With -wait, it lists only those that are not current, and exits with 1 if any is
             Flag("envoy-binary", "Envoy's binary. By default, the one on the PATH, or the one that came with lictor."),
             Flag("envoy-ready-bind-address", "Address at which /ready reports whether Envoy is ready."),
             Flag("envoy-ready-bind-port", "Port of -envoy-ready-bind-address.", "count", 0),
-            Flag("envoy-version", "Accepted for compatibility; no effect."),
+            Flag(
+                "envoy-version",
+                "With -bootstrap or -ignore-envoy-compatibility, the version of Envoy, if 1.38 or newer.",
+            ),
             Flag(
                 "expose-servers",
                 "Let the registered mesh gateway also connect the servers of other datacenters to the local ones.",

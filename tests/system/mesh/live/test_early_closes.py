@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from mesh.envoy.versions import TESTED_VERSION
 from tests.mesh.envoy.apps import HOST, Collector, HttpApp, TcpApp, envoy_binary, greet
 from tests.support.netns import ports_of_its_own
 from tests.support.process import dev_agent, free_ports
@@ -99,6 +100,19 @@ def test_plain_callers_at_a_sidecars_own_port(mesh, is_shared):
     stats = mesh.stats("host" if is_shared else "db", rf"^listener\..*{SIDECAR}\.(ssl.handshake|downstream_cx_total)$")
     assert stats[f"listener.0.0.0.0_{SIDECAR}.ssl.handshake"] > 0
     assert 100 < stats[f"listener.0.0.0.0_{SIDECAR}.downstream_cx_total"] < 200, "each is counted once"
+
+
+@pytest.mark.parametrize("version", ["", "1.13.0", TESTED_VERSION])
+def test_an_envoy_that_others_start_needs_its_version_named(mesh, version):
+    mesh.write("service-defaults", "db", **PLAIN_CALLERS)
+    collector = serve(mesh, "db", Collector(), has_envoy=False)
+    command, env = mesh.agent.command("connect", "envoy", "-sidecar-for=db", "-bootstrap", f"-envoy-version={version}")
+    bootstrap = subprocess.run(command, env=env, capture_output=True, text=True, check=True, timeout=60).stdout
+    words = [envoy_binary(), "--config-yaml", bootstrap, "--disable-hot-restart", "--concurrency", "1", "-l", "error"]
+    mesh.envoys["db"] = subprocess.Popen(words)
+    assert_all_arrive(mesh, collector, SIDECAR, LINES if version == TESTED_VERSION else [])
+    problems = mesh.agent.json("GET", "/v1/agent/connect/proxy-status/db-sidecar-proxy")["Problems"]
+    assert ("closed at once" in str(problems)) == (version != TESTED_VERSION)
 
 
 def test_rules_for_requests_see_each_callers_address_at_a_split_listener(mesh):
