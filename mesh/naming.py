@@ -564,6 +564,11 @@ def inspecting_listener(front: str) -> str:
     return f"{front}{_INSPECTION}"
 
 
+def front_listener(name: str) -> str:
+    """Return the `front` of a name from `inspecting_listener`, and any other name as it is."""
+    return name.removesuffix(_INSPECTION)
+
+
 def inspection_cluster(front: str) -> str:
     """Return the name of the cluster that leads to an `inspecting_listener`."""
     return f"{INSPECTION_STATS}_{hashlib.blake2b(front.encode(), digest_size=6).hexdigest()}"

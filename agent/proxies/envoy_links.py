@@ -218,7 +218,7 @@ class EnvoyLinks:
             if not link.closed:
                 continue
             if not has_snapshots or link.observe_composition(asyncio.get_running_loop().time()) is not UP_TO_DATE:
-                closed.update(link.closed)
+                closed.update(link.closed, map(naming.front_listener, link.closed))
         return closed
 
     def add_tickets(self, resources: Resources) -> Resources:

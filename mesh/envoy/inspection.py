@@ -27,17 +27,9 @@ from mesh.snapshot.parts import PLAIN_TIMEOUT, Cluster, Endpoint, FilterChain, L
 _UNSUPPORTED = f"{close_delay.UNSUPPORTED}, and a bootstrap configuration of lictor 0.9 for that release"
 _INTERNAL_FIELDS = frozenset(
     (
-        *(
-            "name",
-            "filter_chains",
-            "default_filter_chain",
-            "traffic_direction",
-            "stat_prefix",
-            "access_log",
-            "metadata",
-        ),
+        *("name", "traffic_direction", "stat_prefix", "access_log", "metadata", "per_connection_buffer_limit_bytes"),
         *("listener_filters", "listener_filters_timeout", "continue_on_listener_filters_timeout"),
-        "per_connection_buffer_limit_bytes",
+        *("filter_chains", "default_filter_chain"),
     )
 )
 """The fields of a listener that do not concern its socket."""

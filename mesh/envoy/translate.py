@@ -173,8 +173,12 @@ def translate_snapshot(
     has_system_roots = any(secret.name == SYSTEM_ROOTS for secret in result[SECRET])
     for cluster in clusters:
         add(CLUSTER, f"cluster {cluster.name}", functools.partial(make_cluster, cluster))
+    left_out = set[str]()
     for listener, half in listeners:
-        add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener, half))
+        if listener.name in left_out and not listener.chains:
+            continue  # It would only relay to a missing listener, and its port would look healthy.
+        if not add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener, half)):
+            left_out.add(naming.front_listener(listener.name))
     for cluster in (item for item in clusters if item.relays_to):
         add(LISTENER, f"listener {cluster.name}", functools.partial(_translate_relay_listener, cluster))
     for server in snapshot.name_servers:

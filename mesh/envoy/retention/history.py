@@ -14,7 +14,7 @@ from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream
 from mesh.envoy.http.jwt import FILTER as JWT_FILTER
 from mesh.envoy.resource import FILTER, LISTENER, ROUTES, Resource, Resources, with_resources
-from mesh.envoy.retention.admissions import ListenerLayout, find_allowed, withdraws_keys
+from mesh.envoy.retention.admissions import RELAY, ListenerLayout, find_allowed, withdraws_keys
 from mesh.envoy.retention.chains import handover_resource
 from mesh.envoy.retention.excess import ListenerRules, describe_opaque, is_opaque
 from mesh.envoy.retention.guards import (
@@ -191,6 +191,7 @@ class ChainHistory:
     __slots__ = (
         *("_delta", "_epochs", "_has_counted", "_is_provisional", "_listeners", "_marked_tables", "_plain"),
         *("_reported_at", "_unanswered", "_unread", "_key", "_presented", "_removed", "_signer", "__weakref__"),
+        "_dead_fronts",
     )
 
     def __init__(self, delta: DeltaStream, signer: Signer) -> None:
@@ -215,6 +216,8 @@ class ChainHistory:
         """The marked versions that Envoy has presented, until their listeners have been compared with the target."""
         self._is_provisional = False
         """Whether the acceptance of a listener may change the last result: its marked tables, or its handovers."""
+        self._dead_fronts: tuple[str, ...] = ()
+        """The listeners that the last result leaves out; see `_list_dead_fronts`."""
 
     def has_expired(self, now: float) -> bool:
         """Return whether `extend` would remove a chain because time has passed."""
@@ -228,6 +231,8 @@ class ChainHistory:
             self._restore(request.known)
         elif request.kind == LISTENER:
             self._record_answer()
+            if self._dead_fronts != self._list_dead_fronts():
+                return True
         elif request.kind == ROUTES and (marked := find_marked(request.known)):
             self._marked_tables, self._plain = marked, None
             return True
@@ -362,6 +367,31 @@ class ChainHistory:
         if self._unread and not self._read_versions(now, must_pause):
             return None
         self._record_progress(now)
+        result = self._add_retired(target, is_undecided, now, must_pause)
+        self._dead_fronts = self._list_dead_fronts()
+        if result is None or not self._dead_fronts:
+            return result
+        listeners = {name: item for name, item in result[LISTENER].items() if name not in self._dead_fronts}
+        return {**result, LISTENER: listeners}
+
+    def _list_dead_fronts(self) -> tuple[str, ...]:
+        """Return the listeners that only relay to one which Envoy rejects and lacks. Their ports would look healthy."""
+        if not self._delta.has_rejections:
+            return ()
+        removed, _ = self._delta.list_closed()
+        fronts = []
+        for name in sorted(self._delta.list_rejected(LISTENER)):
+            behind, front = self._listeners.get(name), self._listeners.get(naming.front_listener(name))
+            if behind is None or front is None or front is behind:
+                continue
+            only_relays = all(admission == RELAY for _, admission in front.state.layout.chains)
+            if only_relays and (behind.accepted is None or name in removed):
+                fronts.append(naming.front_listener(name))
+        return tuple(fronts)
+
+    def _add_retired(
+        self, target: Resources, is_undecided: Callable[[str], bool], now: float, must_pause: Callable[[], bool]
+    ) -> Resources | None:
         if self._key != self._signer.key:
             self._key, self._plain = self._signer.key, None
             for listener in self._listeners.values():

@@ -14,7 +14,7 @@ from envoy.config.core.v3 import base_pb2
 from agent.proxies.xds_requests import format_version
 from mesh.envoy.bootstrap.config import enable_internal_listeners
 from mesh.envoy.messages import unpack
-from mesh.envoy.resource import CLUSTER, LISTENER
+from mesh.envoy.resource import LISTENER
 from mesh.envoy.retention.state import parse_listener
 from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import has_usual_tls_library
@@ -29,6 +29,7 @@ from mesh.snapshot.parts import (
     Snapshot,
     TcpProxy,
     Telemetry,
+    TlsVersions,
     TrustBundle,
 )
 
@@ -48,7 +49,6 @@ def translate(listener, envoy_version=AFFECTED, problems=None, **more):
         "web", "connect-proxy", "web", "dc1", "a.consul", Leaf("", "", 0), TRUST, listeners=(listener,), **more
     )
     resources = translate_snapshot(snapshot, ([] if problems is None else problems).append, envoy_version)
-    assert len(resources[CLUSTER]) == len(resources[LISTENER]) - 1
     return [parse_listener(item.encoded) for item in resources[LISTENER].values()]
 
 
@@ -92,6 +92,12 @@ def test_other_envoys_keep_their_listeners(envoy_version, is_lossy):
     assert len(translate(TRANSPARENT, envoy_version, problems)) == 1 and not problems
     assert len(translate(WITH_PLAIN_CALLERS, envoy_version, problems)) == 1
     assert any("closed at once needs Envoy" in text for text in problems) == is_lossy
+
+
+def test_a_front_is_left_out_with_the_listener_behind_it():
+    secure = replace(SECURE, tls=ServerTls(versions=TlsVersions(groups=("X25519MLKEM768",))))
+    listener, problems = replace(PUBLIC, chains=(secure, replace(TCP, plain_only=True))), []
+    assert not translate(listener, "1.40.2+OpenSSL+internal-listeners", problems) and "left out" in problems[0]
 
 
 def test_an_envoy_announces_its_internal_listeners():

@@ -164,6 +164,36 @@ def test_a_split_listener_keeps_allowed_connections_and_ends_denied_ones(mesh):
     until(lambda: "#inspection" not in str(mesh.asks("db", "/listeners?format=json")), logs=mesh.logs)
 
 
+def is_open(port):
+    with socket.socket() as connection:
+        return connection.connect_ex((HOST, port)) == 0
+
+
+@pytest.mark.parametrize("has_worked", [False, True])
+def test_the_port_closes_while_envoy_rejects_the_listener_behind_it(mesh, tmp_path, has_worked):
+    def allow(*names):
+        sources = [{"Name": name, "Action": "allow"} for name in names]
+        mesh.write("service-intentions", "db", Sources=[*sources, {"Name": "*", "Action": "deny"}])
+
+    mesh.write("service-defaults", "db", **PLAIN_CALLERS)
+    allow("plain.callers", "shop")
+    if has_worked:
+        serve(mesh, "db", TcpApp("db"))
+        until(lambda: greet(SIDECAR), logs=mesh.logs)
+    logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "missing/calls.log"), "DisableListenerLogs": True}
+    mesh.write("proxy-defaults", "global", AccessLogs=logs)
+    if not has_worked:
+        serve(mesh, "db", TcpApp("db"))
+    status = "/v1/agent/connect/proxy-status/db-sidecar-proxy"
+    until(lambda: "calls.log" in str(mesh.agent.json("GET", status)), logs=mesh.logs)
+    if has_worked:
+        assert greet(SIDECAR), "Envoy goes on with the earlier listener"
+        allow("plain.callers")
+    until(lambda: not any(is_open(SIDECAR) or time.sleep(0.1) for _ in range(30)), logs=mesh.logs)
+    (tmp_path / "missing").mkdir()
+    until(lambda: greet(SIDECAR), 90, logs=mesh.logs)
+
+
 def test_a_permissive_port_with_a_policy_about_server_names(mesh):
     mesh.write("service-defaults", "db", MutualTLSMode="permissive")
     deny(mesh, {"Services": ["db"]}, "connection.sni", "admin.example")

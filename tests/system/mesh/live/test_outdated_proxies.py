@@ -22,8 +22,9 @@ from tests.support.waiting import until
 from tests.system.mesh.live.relay import Relay
 
 ROOT, HOST = "10000000-0000-4000-8000-000000000001", "10000000-0000-4000-8000-000000000002"
-PLANES = ("tcp", "http", "built-in", "host", "pod")
-"""Also the names of services: Envoys for two protocols, the built-in proxy, an Envoy for a host, and a Pod's."""
+PLANES = ("tcp", "http", "split", "built-in", "host", "pod")
+"""Also the names of services: Envoys for two protocols and with a split listener, the built-in proxy, an Envoy for a
+host, and a Pod's."""
 TIME_TO_CLOSE = SCAN_INTERVAL + REFERENCE_DELAY + GRACE_PERIOD + 3
 
 
@@ -81,6 +82,9 @@ class Datacenter(ExitStack):
         """Start services whose own tokens register them, too."""
         self.put("acl/policy", {"Name": "agents", "Rules": 'agent_prefix "" { policy = "read" }'})
         self.put("config", {"Kind": "service-defaults", "Name": "http", "Protocol": "http"})
+        self.put("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+        plain_callers = {"MutualTLSMode": "permissive", "EnvoyExtensions": [{"Name": "lictor/plain-callers"}]}
+        self.put("config", {"Kind": "service-defaults", "Name": "split", **plain_callers})
         for name in names:
             self.allow(name, "till")
             self.create_token(name)
@@ -184,6 +188,8 @@ def test_a_proxy_without_its_token_closes_at_a_denial_and_not_before(datacenter,
     closed = {name: ([port], False) for name, port in datacenter.ports.items()}
     datacenter.until(lambda: datacenter.list_fields("ClosedPorts", "AdmitsDenied") == closed)
     datacenter.until(lambda: not datacenter.list_healthy())
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", datacenter.ports["split"]), 5)
     check = datacenter.server.cli("check", f"-token={ROOT}")
     assert check.returncode == 1 and f"has closed its port {datacenter.ports['pod']}" in check.stdout
 
