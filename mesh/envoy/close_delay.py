@@ -6,6 +6,7 @@ None of Envoy's own filters can do that; `close_delay.wat` is the source of the 
 """
 
 import functools
+import struct
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +42,9 @@ def add_close_delay(message: Message, listener: Listener, can_run: bool) -> tupl
     if chains and not can_run:
         return (UNSUPPORTED,)
     for chain in chains:
-        insert_filter(chain.filters, make_filter(detection.TIMEOUT), position_at("BeforeLastMatch", TCP_PROXY))
+        insert_filter(
+            chain.filters, make_filter(detection.TIMEOUT, keeps_empty=True), position_at("BeforeLastMatch", TCP_PROXY)
+        )
     return ()
 
 
@@ -51,13 +54,17 @@ def _leads_to_detection(chain: FilterChain) -> bool:
 
 
 @functools.cache
-def make_filter(timeout: float) -> dict[str, Any]:
-    """Return the filter for the way to a listener that waits for so many seconds."""
-    delay = wrappers_pb2.BytesValue(value=round((timeout + _MARGIN) * 1e9).to_bytes(8, "little"))
+def make_filter(timeout: float, keeps_empty: bool) -> dict[str, Any]:
+    """Return the filter for the way to a listener that waits for so many seconds.
+
+    Unless it `keeps_empty` connections, Envoy drops those: a health check of the proxy's port is no call.
+    """
+    nanoseconds = round((timeout + _MARGIN) * 1e9)
+    delays = wrappers_pb2.BytesValue(value=struct.pack("<QQ", nanoseconds, nanoseconds if keeps_empty else 0))
     code = {"local": {"inline_bytes": MODULE.read_bytes()}}
     config = wasm_pb2.PluginConfig(
         name="close_delay",
-        vm_config={"runtime": WASM_RUNTIME, "code": code, "configuration": pack(delay)},
+        vm_config={"runtime": WASM_RUNTIME, "code": code, "configuration": pack(delays)},
         failure_policy=wasm_pb2.FAIL_OPEN,  # It decides about no access.
     )
     return named_config(FILTER, network_wasm_pb2.Wasm(config=config))

@@ -3,9 +3,11 @@
 ;;
 ;; Each thread of Envoy has an instance. Its memory holds:
 ;;   at 0        the result of the last call to Envoy
-;;   at $setting the VM's configuration: the nanoseconds of the delay, in 8 bytes
+;;   at $setting the VM's configuration: the nanoseconds of the delay, and of that for a caller that has sent
+;;               nothing, in 8 bytes each
 ;;   at $replied a table of the connections with a reply. One that another has displaced is delayed needlessly.
 ;;   at $begun   likewise, of those that have passed on enough bytes to tell them from TLS; they get the short delay
+;;   at $silent  likewise, of those that have sent nothing
 ;;   at $queue   the delayed connections, oldest first: 4 bytes for the ID, 4 unused, and 8 for the deadline
 (module
   (import "env" "proxy_set_tick_period_milliseconds" (func $set_tick_period (param i32) (result i32)))
@@ -21,10 +23,11 @@
   (global $tls_header_size i32 (i32.const 5))
   (global $setting i32 (i32.const 8))
   (global $slots i32 (i32.const 8192))
-  (global $replied i32 (i32.const 16))
-  (global $begun i32 (i32.const 32784))
-  (global $queue i32 (i32.const 65552))
-  (global $queue_end (mut i32) (i32.const 65552))
+  (global $replied i32 (i32.const 32))
+  (global $begun i32 (i32.const 32800))
+  (global $silent i32 (i32.const 65568))
+  (global $queue i32 (i32.const 98336))
+  (global $queue_end (mut i32) (i32.const 98336))
   (global $entry_size i32 (i32.const 16))
 
   ;; The values of the two interfaces.
@@ -34,15 +37,15 @@
   (global $vm_configuration i32 (i32.const 6))
   (global $monotonic i32 (i32.const 1))
 
-  ;; Envoy requires these.
+  ;; Envoy requires this.
   (func (export "proxy_abi_version_0_2_1"))
-  (func (export "proxy_on_context_create") (param i32 i32))
 
   ;; Only the configuration is ever read into the memory.
   (func (export "proxy_on_memory_allocate") (param i32) (result i32) (global.get $setting))
 
   (func (export "proxy_on_vm_start") (param $root i32) (param $size i32) (result i32)
-    (i32.eqz (call $read_buffer (global.get $vm_configuration) (i32.const 0) (i32.const 8) (i32.const 0) (i32.const 4))))
+    (i32.eqz
+      (call $read_buffer (global.get $vm_configuration) (i32.const 0) (i32.const 16) (i32.const 0) (i32.const 4))))
 
   (func $now (result i64)
     (drop (call $read_clock (global.get $monotonic) (i64.const 0) (i32.const 0)))
@@ -61,6 +64,8 @@
   (func $choose_delay (param $connection i32) (result i64)
     (if (call $contains (global.get $begun) (local.get $connection))
       (then (return (global.get $short_delay_nanoseconds))))
+    (if (call $contains (global.get $silent) (local.get $connection))
+      (then (return (i64.load offset=8 (global.get $setting)))))
     (i64.load (global.get $setting)))
 
   ;; Returns whether the queue has room for another entry.
@@ -69,11 +74,17 @@
       (then (return (i32.const 1))))
     (i32.ne (memory.grow (i32.const 1)) (i32.const -1)))
 
+  (func (export "proxy_on_context_create") (param $connection i32) (param $root i32)
+    (call $add (global.get $silent) (local.get $connection)))
+
   (func (export "proxy_on_upstream_data") (param $connection i32) (param $size i32) (param $is_end i32) (result i32)
     (call $add (global.get $replied) (local.get $connection))
     (global.get $continue))
 
   (func (export "proxy_on_downstream_data") (param $connection i32) (param $size i32) (param $is_end i32) (result i32)
+    (local $delay i64)
+    (if (local.get $size)
+      (then (i32.store (call $find_slot (global.get $silent) (local.get $connection)) (i32.const 0))))
     (if (i32.eqz (local.get $is_end))
       (then
         (if (i32.ge_u (local.get $size) (global.get $tls_header_size))
@@ -81,10 +92,13 @@
         (return (global.get $continue))))
     (if (call $contains (global.get $replied) (local.get $connection))
       (then (return (global.get $continue))))
+    (local.set $delay (call $choose_delay (local.get $connection)))
+    (if (i64.eqz (local.get $delay))
+      (then (return (global.get $continue))))
     (if (i32.eqz (call $make_room))
       (then (return (global.get $continue))))
     (i32.store (global.get $queue_end) (local.get $connection))
-    (i64.store offset=8 (global.get $queue_end) (i64.add (call $now) (call $choose_delay (local.get $connection))))
+    (i64.store offset=8 (global.get $queue_end) (i64.add (call $now) (local.get $delay)))
     (global.set $queue_end (i32.add (global.get $queue_end) (global.get $entry_size)))
     (drop (call $set_tick_period (global.get $tick_milliseconds)))
     (global.get $pause))

@@ -24,7 +24,10 @@ from mesh.envoy.versions import KEEPS_EARLY_CLOSES, has_internal_listeners, pars
 from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import PLAIN_TIMEOUT, Cluster, Endpoint, FilterChain, Listener, TcpProxy
 
-_UNSUPPORTED = f"{close_delay.UNSUPPORTED}, and a bootstrap configuration of lictor 0.9 for that release"
+_UNANNOUNCED = (
+    "keeping connections that are closed at once needs a new start by `lictor connect envoy`, "
+    "or `-envoy-version` with `-bootstrap`"
+)
 _INTERNAL_FIELDS = frozenset(
     (
         *("name", "traffic_direction", "stat_prefix", "access_log", "metadata", "per_connection_buffer_limit_bytes"),
@@ -64,7 +67,8 @@ def split_listeners(
         result.append((listener, None))
         # A transparent proxy reads only at ports that are meant for TLS.
         if is_affected and not listener.is_transparent and any(map(_takes_any_bytes, listener.chains)):
-            problem(f"{_UNSUPPORTED}: listener {listener.name} is configured without it")
+            reason = _UNANNOUNCED if close_delay.is_supported(envoy_version) else close_delay.UNSUPPORTED
+            problem(f"{reason}: listener {listener.name} is configured without it")
     return result, clusters
 
 
@@ -155,7 +159,7 @@ def _relay_message(relay: FilterChain, has_addresses: bool, is_counted: bool) ->
     proxy = tcp_proxy_pb2.TcpProxy(stat_prefix=relay.stat_prefix, cluster=cluster, idle_timeout=duration(0))
     if is_counted:
         report_open_connections(proxy)
-    filters = [close_delay.make_filter(PLAIN_TIMEOUT), named_config(TCP_PROXY, proxy)]
+    filters = [close_delay.make_filter(PLAIN_TIMEOUT, keeps_empty=False), named_config(TCP_PROXY, proxy)]
     if has_addresses:
         filters.insert(0, detection.addresses_filter())
     message = listener_components_pb2.FilterChain(filters=filters)

@@ -100,6 +100,8 @@ def log_unmatched(message: Message, listener: Listener, telemetry: Telemetry) ->
 
 def may_wait_for_silent_callers(listener: Listener) -> bool:
     """Return whether Envoy waits for a handshake from callers that may wait for their server."""
+    if any(chain.tls is None and chain.needs_server_name for chain in listener.chains):
+        return False  # A handshake that comes late would get past the rules about its server name.
     has_plain = any(chain.plain_only and isinstance(chain.proxy, TcpProxy) for chain in listener.chains)
     return has_plain or listener.is_transparent or len(listener.tls_ports) > 1
 

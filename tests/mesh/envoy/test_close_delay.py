@@ -26,7 +26,7 @@ CONTINUE, PAUSE = 0, 1
 class Host:
     """Runs the module with a clock of its own."""
 
-    def __init__(self, max_bytes=-1, timeout=detection.TIMEOUT):
+    def __init__(self, max_bytes=-1, timeout=detection.TIMEOUT, keeps_empty=True):
         self.now, self.tick_period, self.resumed, self.ended = 0.0, 0, [], set()
         self._store = store = wasmtime.Store()
         store.set_limits(memory_size=max_bytes)
@@ -37,7 +37,8 @@ class Host:
         imports.append(wasmtime.Func(store, wasmtime.FuncType([i32] * 5, [i32]), self._read_buffer))
         module = wasmtime.Module(store.engine, close_delay.MODULE.read_bytes())
         self._exports = wasmtime.Instance(store, module, imports).exports(store)
-        self._setting = unpack(unpack(close_delay.make_filter(timeout)["typed_config"]).config.vm_config.configuration)
+        config = unpack(close_delay.make_filter(timeout, keeps_empty)["typed_config"]).config
+        self._setting = unpack(config.vm_config.configuration)
         assert self.call("vm_start", 1, len(self._setting.value))
 
     def _read_buffer(self, *_):
@@ -98,6 +99,16 @@ def test_the_delay_is_short_once_the_listener_has_had_enough_bytes():
     assert host.tick(1.1) == [3, 2, 4] and not host.tick_period
 
 
+@pytest.mark.parametrize("keeps_empty", [False, True])
+def test_a_connection_without_data_is_delayed_only_on_request(keeps_empty):
+    host = Host(keeps_empty=keeps_empty)
+    for connection in (2, 3, 4):
+        host.call("context_create", connection, 1)
+    host.call("downstream_data", 3, 1, 0)
+    assert host.close(2) == (PAUSE if keeps_empty else CONTINUE)
+    assert host.close(3) == host.call("downstream_data", 4, 1, 1) == PAUSE
+
+
 def test_a_close_after_a_reply_passes_at_once():
     host = Host()
     assert host.call("upstream_data", 2, 9, 0) == CONTINUE
@@ -108,7 +119,7 @@ def test_a_close_after_a_reply_passes_at_once():
 def test_the_queue_grows_and_without_memory_a_close_still_passes():
     host = Host(max_bytes=3 * 65536)
     delayed = [connection for connection in range(2, 9000) if host.close(connection) == PAUSE]
-    assert 8000 < len(delayed) < 8998 and host.tick(1) == delayed
+    assert 6000 < len(delayed) < 8998 and host.tick(1) == delayed
 
 
 def describe_envoy(minor, extensions, library="BoringSSL"):

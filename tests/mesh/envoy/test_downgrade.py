@@ -166,7 +166,7 @@ async def test_problems_outlast_a_change_of_endpoints() -> None:
         snapshot = msgspec.structs.replace(SNAPSHOT, endpoints={"maglev": endpoints})
         translator.prepare("web-proxy", snapshot)
         assert translator.translate("web-proxy", snapshot, ())
-        assert len(translator.problems_of("web-proxy")) == 5
+        assert len(translator.problems_of("web-proxy")) == 4
 
 
 async def test_an_old_envoy_does_not_listen_for_pods_in_the_network_of_the_node() -> None:

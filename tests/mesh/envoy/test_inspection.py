@@ -91,7 +91,16 @@ def test_other_envoys_keep_their_listeners(envoy_version, is_lossy):
     problems = []
     assert len(translate(TRANSPARENT, envoy_version, problems)) == 1 and not problems
     assert len(translate(WITH_PLAIN_CALLERS, envoy_version, problems)) == 1
-    assert any("closed at once needs Envoy" in text for text in problems) == is_lossy
+    assert any("closed at once needs" in text for text in problems) == is_lossy
+
+
+@pytest.mark.parametrize("envoy_version", [AFFECTED, "1.40.2", ""])
+def test_a_late_handshake_is_not_taken_for_one_without_a_server_name(envoy_version):
+    guarded = replace(
+        WITH_PLAIN_CALLERS, chains=(*WITH_PLAIN_CALLERS.chains, replace(TCP, port=80, needs_server_name=True))
+    )
+    assert translate(WITH_PLAIN_CALLERS, envoy_version)[0].continue_on_listener_filters_timeout
+    assert not translate(guarded, envoy_version)[0].continue_on_listener_filters_timeout
 
 
 def test_a_front_is_left_out_with_the_listener_behind_it():

@@ -18,6 +18,7 @@ from model.kinds import EntryKind
 
 _CAS_NEEDS_ENTRY = "Error: -cas requires a single entry, and does not support documents"
 _PERMISSIVE = "allowenablingpermissivemutualtls"
+_PLAIN_CALLERS = "lictor/plain-callers"
 _SINGLETON_NAMES: dict[str, str] = {EntryKind.MESH: "mesh", EntryKind.PROXY_DEFAULTS: "global"}
 """Names of entries that exist only once, so that files may omit them."""
 
@@ -53,7 +54,7 @@ def write(flags: Flags) -> int:
     fields = {key.lower().replace("_", ""): value for key, value in body.items()}
     if kind == EntryKind.SERVICE_INTENTIONS:
         warn_of_policies(api.within(str(fields.get("namespace") or api.namespace)), name)
-    if fields.get("mutualtlsmode") == "permissive":
+    if fields.get("mutualtlsmode") == "permissive" and _PLAIN_CALLERS not in str(fields.get("envoyextensions")):
         print("Warning: MutualTLSMode=permissive admits calls without TLS, whatever intentions say", file=sys.stderr)
     if str(fields.get(_PERMISSIVE)) in TRUE:
         print("Warning: services may now accept calls without TLS (MutualTLSMode = permissive)", file=sys.stderr)

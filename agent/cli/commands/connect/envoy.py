@@ -97,10 +97,14 @@ def run(flags: Flags) -> int:
 
 
 def _read_release(flags: Flags) -> Release | None:
-    """Return the release in `-envoy-version`. Scripts for Consul may pass anything there, so older ones are ignored."""
+    """Return the release in `-envoy-version`. Those that scripts for Consul pass there are older, and ignored."""
     match = re.match(r"v?(\d{1,3})\.(\d{1,3})\b", flags["envoy-version"])
-    release = (int(match[1]), int(match[2])) if match else None
-    return release if release is not None and release >= CLOSE_DELAY else None
+    if match is None:
+        if flags["envoy-version"]:
+            print("Warning: -envoy-version is ignored, since it is no version such as 1.40.2", file=sys.stderr)
+        return None
+    release = int(match[1]), int(match[2])
+    return release if release >= CLOSE_DELAY else None
 
 
 def _run_as_unit(flags: Flags) -> int:

@@ -344,7 +344,7 @@ With -wait, it lists only those that are not current, and exits with 1 if any is
             Flag("envoy-ready-bind-port", "Port of -envoy-ready-bind-address.", "count", 0),
             Flag(
                 "envoy-version",
-                "With -bootstrap or -ignore-envoy-compatibility, the version of Envoy, if 1.38 or newer.",
+                "With -bootstrap or -ignore-envoy-compatibility: configure this Envoy, if 1.38 or newer.",
             ),
             Flag(
                 "expose-servers",

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import ssl
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mesh.envoy.versions import TESTED_VERSION
+from mesh.snapshot.parts import PLAIN_TIMEOUT
 from tests.mesh.envoy.apps import HOST, Collector, HttpApp, TcpApp, envoy_binary, greet
 from tests.support.netns import ports_of_its_own
 from tests.support.process import dev_agent, free_ports
@@ -96,7 +98,9 @@ def test_plain_callers_at_a_sidecars_own_port(mesh, is_shared):
     wait_for_path(mesh, collector, UPSTREAM)
     for message in LINES + SHORT:
         send(SIDECAR, b"!" + message, OUTSIDER)
+        send(SIDECAR, b"")
     assert_all_arrive(mesh, collector, SIDECAR, LINES + SHORT)
+    assert b"" not in collector.messages, "a health check of the port is no call"
     stats = mesh.stats("host" if is_shared else "db", rf"^listener\..*{SIDECAR}\.(ssl.handshake|downstream_cx_total)$")
     assert stats[f"listener.0.0.0.0_{SIDECAR}.ssl.handshake"] > 0
     assert 100 < stats[f"listener.0.0.0.0_{SIDECAR}.downstream_cx_total"] < 200, "each is counted once"
@@ -194,12 +198,27 @@ def test_the_port_closes_while_envoy_rejects_the_listener_behind_it(mesh, tmp_pa
     until(lambda: greet(SIDECAR), 90, logs=mesh.logs)
 
 
-def test_a_permissive_port_with_a_policy_about_server_names(mesh):
-    mesh.write("service-defaults", "db", MutualTLSMode="permissive")
+def make_client_hello(server_name):
+    outgoing = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=server_name).do_handshake()
+    return outgoing.read()
+
+
+@pytest.mark.parametrize("defaults", [{"MutualTLSMode": "permissive"}, PLAIN_CALLERS])
+def test_a_permissive_port_with_a_policy_about_server_names(mesh, defaults):
+    mesh.write("service-defaults", "db", **defaults)
     deny(mesh, {"Services": ["db"]}, "connection.sni", "admin.example")
     collector = serve(mesh, "db", Collector())
     redirect(SIDECAR)
     assert_all_arrive(mesh, collector, collector.port, LINES, REDIRECTED)
+    denied, allowed = map(make_client_hello, ("admin.example", "shop.example"))
+    for hello in (denied, allowed):
+        with socket.create_connection((HOST, collector.port), 20, (REDIRECTED, 0)) as connection:
+            time.sleep(PLAIN_TIMEOUT + 0.5)
+            connection.sendall(hello)
+    until(lambda: allowed in collector.messages)
+    assert denied not in collector.messages
 
 
 def test_a_gateways_port_with_the_proxy_protocol(mesh):
