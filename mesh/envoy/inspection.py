@@ -25,8 +25,8 @@ from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import PLAIN_TIMEOUT, Cluster, Endpoint, FilterChain, Listener, TcpProxy
 
 _UNANNOUNCED = (
-    "keeping connections that are closed at once needs a new start by `lictor connect envoy`, "
-    "or `-envoy-version` with `-bootstrap`"
+    "keeping connections that are closed at once needs a restart, "
+    "and `-envoy-version` with `-bootstrap` or `-ignore-envoy-compatibility`"
 )
 _INTERNAL_FIELDS = frozenset(
     (

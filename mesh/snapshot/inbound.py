@@ -73,8 +73,14 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         FilterChain(compose_plain_proxy(draft, port), PERMISSIVE_LISTENER, port=port.number) for port in permissive
     )
     chains += compose_direct_plain_chains(draft, ports[0])
-    listener = compose_listener(draft, (*chains, *tunnels), bool(permissive))
-    if listener.port == draft.service.port != 0 and not draft.service.proxy.transparent_proxy.dialed_directly:
+    chains += tunnels
+    is_dialed_directly = draft.service.proxy.transparent_proxy.dialed_directly
+    dialed = _compose_dialed_chains(draft, trust_domain, ports, permissive) if is_dialed_directly else []
+    listener = compose_listener(draft, (*chains, *dialed), bool(permissive))
+    if dialed:
+        tls_ports = {listener.port, draft.service.port, *by_number} - {0}
+        listener = msgspec.structs.replace(listener, tls_ports=tuple(sorted(tls_ports)))
+    elif listener.port == draft.service.port != 0 and not is_dialed_directly:
         listener = msgspec.structs.replace(listener, tls_ports=(listener.port,))
     if custom := draft.settings.string(CUSTOM_LISTENER):
         normalization = draft.normalization(authorization.matches_paths)
@@ -87,6 +93,20 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
             authorizes_connections=is_opaque and draft.has_gate(STRICT_INTENTIONS, if_unknown=True),
         )
     draft.listeners.append(listener)
+
+
+def _compose_dialed_chains(
+    draft: Draft, trust_domain: str, ports: Sequence[InboundPort], permissive: Sequence[InboundPort]
+) -> list[FilterChain]:
+    """Return the chains for callers in the mesh that dial a permissive port, where their server name marks them."""
+    if not draft.registration.reads_http:  # The built-in proxy does not know which port was dialed.
+        return []
+    names = (naming.service_sni(draft.service.destination, draft.datacenter, trust_domain).lower(),)
+    return [
+        msgspec.structs.replace(port.chain, port=dialed.number, server_names=names)
+        for dialed in permissive
+        for port in ports
+    ]
 
 
 def _takes_redirected_plain_calls(draft: Draft, number: int) -> bool:

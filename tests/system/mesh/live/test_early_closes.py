@@ -198,6 +198,24 @@ def test_the_port_closes_while_envoy_rejects_the_listener_behind_it(mesh, tmp_pa
     until(lambda: greet(SIDECAR), 90, logs=mesh.logs)
 
 
+def test_a_permissive_port_that_the_mesh_dials_directly(mesh, tmp_path):
+    mesh.write("service-defaults", "db", MutualTLSMode="permissive", TransparentProxy={"DialedDirectly": True})
+    collector = serve(mesh, "db", Collector(), Mode="transparent")
+    redirect(SIDECAR)
+    assert_all_arrive(mesh, collector, collector.port, LINES + SHORT, REDIRECTED)
+
+    leaf, roots = (mesh.agent.json("GET", f"/v1/agent/connect/ca/{path}") for path in ("leaf/shop", "roots"))
+    (tmp_path / "shop.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    context = ssl.create_default_context(cadata=roots["Roots"][0]["RootCert"])
+    context.check_hostname = False
+    context.load_cert_chain(tmp_path / "shop.pem")
+    connection = socket.create_connection((HOST, collector.port), 20, (REDIRECTED, 0))
+    with context.wrap_socket(connection, server_hostname=f"db.default.dc1.internal.{roots['TrustDomain']}") as secure:
+        secure.sendall(b"from the mesh")
+        secure.shutdown(socket.SHUT_WR)
+        until(lambda: b"from the mesh" in collector.messages, logs=mesh.logs)
+
+
 def make_client_hello(server_name):
     outgoing = ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
