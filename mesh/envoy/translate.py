@@ -21,6 +21,7 @@ from mesh.envoy.extensions import istio_metrics, tracing
 from mesh.envoy.extensions.apply import (
     Assignment,
     add_caller_metadata,
+    adds_access_logs,
     apply_combined,
     apply_extensions,
     endpoint_extensions,
@@ -66,7 +67,7 @@ from mesh.envoy.retention.chains import mark_revocations, prepare_chains
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.traffic import add_counting
 from mesh.envoy.versions import Release, describe_requirement, parse_release
-from mesh.extensions.rules import COMBINED, ISTIO_METRICS, TELEMETRY
+from mesh.extensions.rules import COMBINED, ISTIO_METRICS
 from mesh.policies.conditions import SOURCE_IP
 from mesh.requests import Normalization
 from mesh.snapshot.parts import (
@@ -90,7 +91,6 @@ log = logging.getLogger("lictor.mesh.envoy")
 
 CACHE_SIZE = 16_384
 """Maximum number of cached resources of each kind; a cluster takes about 1 KB, 100 endpoints 3 KB."""
-_LOGGING_EXTENSIONS = (TELEMETRY, "builtin/otel-access-logging")
 
 
 def translate_snapshot(
@@ -163,7 +163,7 @@ def translate_snapshot(
     issuers = sorted(
         providers, key=lambda item: (order.index(item.name) if item.name in order else len(order), item.name)
     )
-    has_logs = telemetry.access_log is not None or any(item.name in _LOGGING_EXTENSIONS for item in selected)
+    has_logs = telemetry.access_log is not None or any(map(adds_access_logs, selected))
     listeners, relay_clusters = inspection.split_listeners(snapshot.listeners, envoy_version, has_logs, problem)
     clusters = (*snapshot.clusters, *extension_clusters(selected), *key_clusters(issuers), *relay_clusters)
     if admin is not None:

@@ -126,6 +126,15 @@ def _decode(extension: Extension) -> Arguments | None:
         return None
 
 
+@functools.lru_cache(4096)
+def adds_access_logs(extension: Extension) -> bool:
+    """Return whether an extension may log calls."""
+    if KINDS[extension.name] is not TelemetryArguments:
+        return KINDS[extension.name] is AccessLogging
+    arguments = _decode(extension)
+    return isinstance(arguments, TelemetryArguments) and bool(arguments.access_logs)
+
+
 def _may_change_calls(extension: Extension) -> bool:
     match _decode(extension):
         case own.Cors() | own.Fault() | own.RateLimit() | own.LinkerdIdentity():

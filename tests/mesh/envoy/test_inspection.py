@@ -21,6 +21,7 @@ from mesh.envoy.versions import has_usual_tls_library
 from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import (
     AccessLog,
+    Extension,
     FilterChain,
     HttpProxy,
     Leaf,
@@ -169,3 +170,6 @@ def test_calls_to_443_are_relayed_for_their_server_names_only_if_those_are_logge
     call = {"ip": "192.0.2.1", "port": "443"}
     assert find_cluster(translate(TRANSPARENT)[1], **call) == "app"
     assert find_cluster(translate(TRANSPARENT, telemetry=Telemetry(access_log=AccessLog()))[1], **call) != "app"
+    for arguments, is_relayed in (("{}", False), ('{"AccessLogs": [{"Providers": [{"Type": "file"}]}]}', True)):
+        front = translate(TRANSPARENT, extensions=(Extension("lictor/telemetry", arguments),))[1]
+        assert (find_cluster(front, **call) != "app") == is_relayed
