@@ -158,10 +158,13 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
         message.name = name
     if network is not None:
         _set_network(message, kind, network)
-    if kind == LISTENER and (network is not None or message.HasField("internal_listener")):
-        message.name = name
+        if kind == LISTENER:
+            message.name = name
     elif kind == LISTENER:
         name = resource.name
+    elif kind == CLUSTER and naming.is_inspection_cluster(name):  # Its listener keeps its name, too.
+        target = message.load_assignment.endpoints[0].lb_endpoints[0].endpoint.address.envoy_internal_address
+        target.server_listener_name = target.server_listener_name.removeprefix(naming.owned_name(owner, ""))
     layout = resource.layout and msgspec.structs.replace(
         resource.layout, owner=owner, settings=f"{resource.layout.settings} {owner} {network.path if network else ''}"
     )

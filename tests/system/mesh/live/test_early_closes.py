@@ -96,11 +96,13 @@ def test_plain_callers_at_a_sidecars_own_port(mesh, is_shared):
     if is_shared:
         mesh.start_host_envoy()
     wait_for_path(mesh, collector, UPSTREAM)
+    for _ in range(5):
+        send(SIDECAR, b"")
+    time.sleep(PLAIN_TIMEOUT + 0.5)
+    assert b"" not in collector.messages, "a health check of the port is no call"
     for message in LINES + SHORT:
         send(SIDECAR, b"!" + message, OUTSIDER)
-        send(SIDECAR, b"")
     assert_all_arrive(mesh, collector, SIDECAR, LINES + SHORT)
-    assert b"" not in collector.messages, "a health check of the port is no call"
     stats = mesh.stats("host" if is_shared else "db", rf"^listener\..*{SIDECAR}\.(ssl.handshake|downstream_cx_total)$")
     assert stats[f"listener.0.0.0.0_{SIDECAR}.ssl.handshake"] > 0
     assert 100 < stats[f"listener.0.0.0.0_{SIDECAR}.downstream_cx_total"] < 200, "each is counted once"
@@ -184,10 +186,13 @@ def test_the_port_closes_while_envoy_rejects_the_listener_behind_it(mesh, tmp_pa
     if has_worked:
         serve(mesh, "db", TcpApp("db"))
         until(lambda: greet(SIDECAR), logs=mesh.logs)
+    else:  # Later, the log would be part of its bootstrap configuration.
+        mesh.start_host_envoy()
+        until(lambda: mesh.asks("host", "/server_info"), logs=mesh.logs)
     logs = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "missing/calls.log"), "DisableListenerLogs": True}
     mesh.write("proxy-defaults", "global", AccessLogs=logs)
     if not has_worked:
-        serve(mesh, "db", TcpApp("db"))
+        serve(mesh, "db", TcpApp("db"), has_envoy=False)
     status = "/v1/agent/connect/proxy-status/db-sidecar-proxy"
     until(lambda: "calls.log" in str(mesh.agent.json("GET", status)), logs=mesh.logs)
     if has_worked:

@@ -329,7 +329,7 @@ def test_waiting_ends_only_once_every_proxy_has_the_change(datacenter):
         for name in PLANES:
             datacenter.allow(name, *callers)
         done = datacenter.status("-wait")
-        assert (done.returncode, done.stdout) == (0, "5 of 5 proxies are current.\n")
+        assert (done.returncode, done.stdout) == (0, "6 of 6 proxies are current.\n")
         assert datacenter.list_passing() == (set(PLANES) if callers else set())
 
     envoy = datacenter.meshes[datacenter.server].envoys["pod"]
