@@ -1,7 +1,9 @@
 """Reads the first bytes of connections in an internal listener, so that a caller that closes at once loses no data.
 
-Up to 1.40, Envoy drops a connection that is closed while a listener filter waits for data, and nothing can precede such
-a filter. So a listener at risk is split in two. The *front* has the socket, and no filter that reads. Its *relays* pass
+Envoy drops a connection that is closed while a listener filter waits for data, and nothing can precede such a filter.
+Its own correction after 1.40 (envoyproxy/envoy#48677) does not cover messages that are too short to be recognized.
+
+So a listener at risk is split in two. The *front* has the socket, and no filter that reads. Its *relays* pass
 connections on through `mesh.envoy.close_delay`. The *inspecting* listener behind them has those filters, and the chains
 that depend on them.
 """
@@ -20,7 +22,7 @@ from mesh.envoy.extensions.filters import TCP_PROXY
 from mesh.envoy.listeners import HTTPS_PORT, ORIGINAL_DST, PROXY_PROTOCOL, TLS_INSPECTOR, may_wait_for_silent_callers
 from mesh.envoy.messages import Message, change_messages, duration, named_config
 from mesh.envoy.traffic import report_open_connections
-from mesh.envoy.versions import KEEPS_EARLY_CLOSES, has_internal_listeners, parse_release
+from mesh.envoy.versions import has_internal_listeners
 from mesh.requests import WeightedCluster
 from mesh.snapshot.parts import PLAIN_TIMEOUT, Cluster, Endpoint, FilterChain, Listener, TcpProxy
 
@@ -49,8 +51,7 @@ class Half(NamedTuple):
 
 def is_used(envoy_version: str) -> bool:
     """Return whether the listeners of an Envoy are split."""
-    is_able = close_delay.is_supported(envoy_version) and has_internal_listeners(envoy_version)
-    return is_able and parse_release(envoy_version) < KEEPS_EARLY_CLOSES
+    return close_delay.is_supported(envoy_version) and has_internal_listeners(envoy_version)
 
 
 def split_listeners(
@@ -59,7 +60,7 @@ def split_listeners(
     """Return the listeners for an Envoy, and the clusters that lead from the fronts to the inspecting ones."""
     result, clusters = list[tuple[Listener, Half | None]](), []
     for listener in listeners:
-        is_affected = parse_release(envoy_version) < KEEPS_EARLY_CLOSES and _is_at_risk(listener)
+        is_affected = bool(envoy_version) and _is_at_risk(listener)
         if is_affected and is_used(envoy_version):
             result += _split(listener, logs_server_names)
             clusters.append(_relay_cluster(listener))
@@ -188,7 +189,8 @@ def make_inspecting(message: Message, listener: Listener, half: Half) -> None:
         message.continue_on_listener_filters_timeout = True
     if not message.filter_chains:  # Envoy requires some chain. One without filters closes its connections.
         message.default_filter_chain.SetInParent()
-    match_relayed_sources(message)
+    if not listener.is_transparent:  # That one may be large, and has no rules about callers.
+        match_relayed_sources(message)
 
 
 def _stat_prefix(message: Message, listener: Listener) -> str:

@@ -21,8 +21,6 @@ CLOSE_DELAY: Release = (1, 38)
 """The oldest release that gets `mesh.envoy.close_delay`; a Pod needs it anyway."""
 INTERNAL_RESETS: Release = (1, 40)
 """From this release on, closing a connection of an internal listener resets it."""
-KEEPS_EARLY_CLOSES: Release = (1, 41)
-"""The first release whose listener filters see the data before a close (envoyproxy/envoy#48677)."""
 WASM_RUNTIME = "envoy.wasm.runtime.v8"
 NO_WASM = "no-wasm"
 """Follows a `+` in the version of an Envoy that was built without the `WASM_RUNTIME`, after its TLS library if any."""

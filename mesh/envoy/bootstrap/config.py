@@ -17,14 +17,7 @@ from mesh.envoy.bootstrap import consul_tags, traffic_sink
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_NAMESPACE, cluster_tags, upstream_tags
 from mesh.envoy.bootstrap.token_filter import TokenChannel, compose_filters
 from mesh.envoy.log_format import admin_log, file_log
-from mesh.envoy.versions import (
-    CLOSE_DELAY,
-    CONNECTION_MONITOR,
-    INTERNAL_RESETS,
-    KEEPS_EARLY_CLOSES,
-    RECONNECT_BACKOFF,
-    Release,
-)
+from mesh.envoy.versions import CLOSE_DELAY, CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, Release
 from mesh.naming import AGENT_CLUSTER
 from model.go.template import Dialect, TemplateError, format_scalar, render_template
 from model.namespaces import DEFAULT_PARTITION, Stored, spelled
@@ -291,7 +284,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     }
     if bootstrap.release is not None:
         _declare_no_connection_limit(document, bootstrap.release)
-    needs_inspection = bootstrap.release is not None and CLOSE_DELAY <= bootstrap.release < KEEPS_EARLY_CLOSES
+    needs_inspection = bootstrap.release is not None and bootstrap.release >= CLOSE_DELAY
     if bootstrap.pod or bootstrap.whole_host or bootstrap.is_api_gateway or needs_inspection:
         enable_internal_listeners(document, bootstrap.release)
     if sinks:

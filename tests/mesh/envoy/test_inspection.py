@@ -79,20 +79,16 @@ def test_only_a_listener_that_may_lose_data_is_split(listener, is_split):
         assert len(front.filter_chains) == 1 and len(inspecting[0].filter_chains) == len(listener.chains)
 
 
-@pytest.mark.parametrize(
-    ("envoy_version", "is_lossy"),
-    [
-        ("1.40.2", True),
-        ("1.40.2+no-wasm+internal-listeners", True),
-        ("1.37.0+internal-listeners", True),
-        ("1.41.0+internal-listeners", False),
-    ],
-)
-def test_other_envoys_keep_their_listeners(envoy_version, is_lossy):
+def test_a_later_envoy_is_split_too():
+    assert len(translate(WITH_PLAIN_CALLERS, "1.41.0+internal-listeners")) == 2
+
+
+@pytest.mark.parametrize("envoy_version", ["1.40.2", "1.40.2+no-wasm+internal-listeners", "1.37.0+internal-listeners"])
+def test_other_envoys_keep_their_listeners(envoy_version):
     problems = []
     assert len(translate(TRANSPARENT, envoy_version, problems)) == 1 and not problems
     assert len(translate(WITH_PLAIN_CALLERS, envoy_version, problems)) == 1
-    assert any("closed at once needs" in text for text in problems) == is_lossy
+    assert any("closed at once needs" in text for text in problems)
 
 
 @pytest.mark.parametrize("envoy_version", [AFFECTED, "1.40.2", ""])
