@@ -27,6 +27,8 @@ class ListenerKey(NamedTuple):
     name: str
     peers: frozenset[str] = frozenset()
     library: str = ""
+    revocations: int | None = None
+    """See `REVOCATIONS_HEADER`; a command of 0.8 sends none, nor one that has just started."""
 
 
 class ListenerPlan(NamedTuple):
@@ -41,10 +43,10 @@ class ListenerPlan(NamedTuple):
 
 def plan_listener(key: ListenerKey, domains: Collection[str]) -> ListenerPlan:
     """`domains` are those of the agent's DNS. Raises ValueError."""
-    name, peers, library = key
+    name, peers, library, revocations = key
     if name.startswith(SERVER_PREFIX):
         host, port = _split_port(unquote(name.removeprefix(SERVER_PREFIX)))
-        address = GrpcServerAddress(name, host.strip("[]"), port, library)
+        address = GrpcServerAddress(name, host.strip("[]"), port, library, revocations)
         return ListenerPlan(
             partial(compose_server, port),
             partial(translate_server, address),

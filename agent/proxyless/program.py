@@ -14,7 +14,7 @@ from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from mesh.envoy.retention.excess import ListenerRules, describe_rules
-from mesh.proxyless.bootstrap import SERVER_PREFIX
+from mesh.proxyless.bootstrap import ROOTS_DELAY, SERVER_PREFIX
 from mesh.proxyless.compose import with_listener
 from mesh.proxyless.resources import ListenerResources, ResourceKey
 from mesh.proxyless.targets import close_target
@@ -29,8 +29,6 @@ MAX_TARGETS, MAX_SERVERS = 256, 64
 """Per program. They count apart, so that no target costs a server its rules."""
 MAX_PROBLEMS = 20
 """Per listener."""
-ROOTS_DELAY = 3.0
-"""Seconds for a server to read the new roots before it drains, or a caller could reconnect with a revoked one."""
 OUTDATED = "its rules are outdated, and admit a call that is now denied"
 
 
@@ -208,7 +206,7 @@ class GrpcProgram:
             listener.called = snapshot.listeners[0].upstream if snapshot and snapshot.listeners else ""
             self._translations += 1
             try:
-                if snapshot is not None and listener.is_server:
+                if snapshot is not None and listener.is_server and key.revocations is None:
                     earlier, revocations = revocations, snapshot.trust[0].revocations
                     if earlier not in (None, revocations):
                         await asyncio.sleep(ROOTS_DELAY)

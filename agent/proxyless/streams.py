@@ -95,8 +95,10 @@ class _ProgramHandler:
 class DiscoveryStream(_ProgramHandler):
     """The xDS stream of a gRPC library."""
 
-    def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None]) -> None:
+    def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None], revocations: int | None) -> None:
+        """`revocations` is the value of `REVOCATIONS_HEADER`."""
         super().__init__(program, call, on_close)
+        self._revocations = revocations
         self._world = WorldStream(random.getrandbits(48))
         self._process: ListenerKey | None = None
         self._watched: dict[ListenerKey, WatchedListener] = {}
@@ -111,7 +113,8 @@ class DiscoveryStream(_ProgramHandler):
         request = decode_request(message)
         if self._process is None:
             peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
-            self._process = ListenerKey("", peers, f"{request.node.user_agent_name} {request.node.user_agent_version}")
+            library = f"{request.node.user_agent_name} {request.node.user_agent_version}"
+            self._process = ListenerKey("", peers, library, self._revocations)
         self._world.receive(request)
         self._program.answers += 1
         self.wake()
@@ -157,8 +160,8 @@ class CredentialsStream(_ProgramHandler):
         if snapshot is not None:
             leaf, roots = snapshot.leaf, {bundle.peer: "".join(bundle.roots) for bundle in snapshot.trust}
             self._program.credentials = snapshot
-            key = to_pkcs8(leaf.private_key)
-            self._credentials = ProgramCredentials(leaf.certificate, key, roots, snapshot.problems)
+            key, revocations = to_pkcs8(leaf.private_key), snapshot.trust[0].revocations
+            self._credentials = ProgramCredentials(leaf.certificate, key, roots, snapshot.problems, revocations)
             self.wake()
 
     async def _follow_problems(self) -> None:

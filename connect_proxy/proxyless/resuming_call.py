@@ -79,7 +79,7 @@ class ResumingCall:
             await asyncio.sleep(backoff.next_delay())
 
     def close(self) -> None:
-        """Close the current connection."""
+        """Close the current connection; `receive` opens another."""
         if self._call is not None:
             self._call.close()
             self._call = None

@@ -20,6 +20,8 @@ RESOURCE_TYPES = (LISTENER, ROUTES, CLUSTER, ENDPOINTS)
 MAX_REQUEST_BYTES = 512 << 10
 MAX_STREAMS = 512
 """Per program. Each process has one for its servers, and one for each target."""
+ROOTS_DELAY = 3.0
+"""Seconds for a server to read the new roots before it drains, or a caller could reconnect with a revoked one."""
 
 
 class Subject(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -39,6 +41,8 @@ class ProgramCredentials(msgspec.Struct, frozen=True):
     roots: dict[str, str]
     problems: tuple[str, ...] = ()
     """Those of the program's servers and targets, for its command to show."""
+    revocations: int = 0
+    """`TrustBundle.revocations` of this cluster's roots."""
 
     def __repr__(self) -> str:
         return "ProgramCredentials()"

@@ -31,6 +31,8 @@ class GrpcServerAddress(NamedTuple):
     host: str
     port: int
     library: str = ""
+    revocations: int | None = None
+    """Those of the roots that the server has read, if its command has said so."""
 
 
 def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerResources:
@@ -38,7 +40,7 @@ def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerR
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     if not authorizations:
         return close_server(server, *snapshot.problems)
-    revocations = snapshot.trust[0].revocations
+    revocations = snapshot.trust[0].revocations if server.revocations is None else server.revocations
     try:
         access = grpc_access_rules(authorizations)
         access = with_expressions(access) if inverts_case(server.library) else access

@@ -10,7 +10,7 @@ from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, Discovery
 
 from agent.proxyless.program import MAX_TARGETS
 from mesh.envoy.resource import LISTENER
-from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
+from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, REVOCATIONS_HEADER, SUBJECT_HEADER
 from tests.mesh.proxyless.world import SERVER
 from tests.support.process import Agent, denying, dev_agent, free_ports
 from tests.support.tools import ROOT, script_command
@@ -32,12 +32,14 @@ def mesh(agent):
         yield mesh
 
 
-def open_stream(channel, *requests, method=DISCOVERY_METHOD, subject='{"id": "job"}', token=""):
+def open_stream(channel, *requests, method=DISCOVERY_METHOD, subject='{"id": "job"}', token="", revocations=""):
     def send():
         yield from requests
         until(lambda: calls and calls[0].done(), 600)
 
     calls, metadata = [], [("x-consul-token", token), *([(SUBJECT_HEADER, subject)] if subject else [])]
+    if revocations:
+        metadata.append((REVOCATIONS_HEADER, revocations))
     calls.append(channel.stream_stream(method)(send(), metadata=metadata, timeout=90))
     return calls[0]
 
@@ -144,6 +146,25 @@ def test_targets_beyond_the_limit_are_reported_and_cost_no_server_its_rules(agen
         assert open_stream(channel, b"\xff").code().name == "INVALID_ARGUMENT"
         assert open_stream(channel, subject="[").code().name == "INVALID_ARGUMENT"
         assert open_stream(channel, subject="").code().name == "UNIMPLEMENTED"
+
+
+def test_a_revocation_changes_a_servers_listener_when_its_command_says_so_or_cannot(tmp_path):
+    def read_listener(responses):
+        return DiscoveryResponse.FromString(next(responses)).resources[0]
+
+    with (
+        dev_agent(tmp_path, ports={"grpc": free_ports(1)[0]}) as agent,
+        grpc.insecure_channel(f"127.0.0.1:{agent.ports['grpc']}") as channel,
+    ):
+        assert agent.cli("services", "register", "-name=job", "-grpc-native").returncode == 0
+        without_header = open_stream(channel, ask_for(SERVER))
+        before = read_listener(without_header)
+        agent.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
+        after = read_listener(without_header)
+        assert after != before
+        assert read_listener(open_stream(channel, ask_for(SERVER), revocations="0")) == before
+        assert read_listener(open_stream(channel, ask_for(SERVER), revocations="1")) == after
+        assert open_stream(channel, revocations="-1").details() == f"{REVOCATIONS_HEADER}: not a count"
 
 
 def test_only_a_token_that_writes_the_service_gets_its_key_and_only_while_it_exists(tmp_path):

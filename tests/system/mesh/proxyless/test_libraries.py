@@ -16,6 +16,7 @@ from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, Discovery
 from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
 
 from mesh.envoy.resource import LISTENER
+from mesh.proxyless.bootstrap import ROOTS_DELAY
 from mesh.services.native import DISCOVERY_METHOD
 from tests.support.process import free_ports
 from tests.support.stolen_keys import create_thief_context
@@ -239,8 +240,10 @@ def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, progr
         programs["go"].expect(DENIED, library)
 
 
-@pytest.mark.parametrize("is_agent_down", [False, True])
-def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, programs, tmp_path, is_agent_down):
+@pytest.mark.parametrize("outage", ["none", "agent", "commands"])
+def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, programs, tmp_path, outage):
+    for library in LIBRARIES:  # Node's server also drains when the rules of an earlier test go.
+        programs["go"].expect(library, library)
     leaf = mesh.agent.json("GET", "/v1/agent/connect/ca/leaf/go")
     (tmp_path / "stolen.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context = create_thief_context(tmp_path / "stolen.pem")
@@ -270,13 +273,18 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, progra
 
     with ThreadPoolExecutor(len(LIBRARIES)) as threads:
         results = threads.map(reconnect_at_once, LIBRARIES)
-        if is_agent_down:
-            mesh.agent.stop(signal.SIGKILL)
-        server = cluster.servers[0]
-        server.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
-        until(lambda: len(server.json("GET", "/v1/connect/ca/roots")["Roots"]) == 1)
-        if is_agent_down:
-            mesh.agent.start()
+        with ExitStack() as recovery:
+            if outage == "agent":
+                mesh.agent.stop(signal.SIGKILL)
+                recovery.callback(mesh.agent.start)
+            elif outage == "commands":  # They then get the roots and all that follows them at the same time.
+                for library in LIBRARIES:
+                    programs[library].process.send_signal(signal.SIGSTOP)
+                    recovery.callback(programs[library].process.send_signal, signal.SIGCONT)
+                recovery.callback(time.sleep, ROOTS_DELAY + 2)
+            server = cluster.servers[0]
+            server.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
+            until(lambda: len(server.json("GET", "/v1/connect/ca/roots")["Roots"]) == 1)
         list(results)
     for library in LIBRARIES:
         programs["go"].expect(library, library)
