@@ -28,7 +28,7 @@ class ListenerKey(NamedTuple):
     peers: frozenset[str] = frozenset()
     library: str = ""
     revocations: int | None = None
-    """See `REVOCATIONS_HEADER`; a command of 0.8 sends none, nor one that has just started."""
+    """See `REVOCATIONS_HEADER`; a command of 0.8 sends none, nor any in the first seconds of a stream."""
 
 
 class ListenerPlan(NamedTuple):

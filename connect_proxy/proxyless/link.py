@@ -4,17 +4,17 @@ import asyncio
 import json
 import ssl
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from connect_proxy.proxyless.directory import ProgramDirectory
-from connect_proxy.proxyless.resuming_call import ResumingCall
+from connect_proxy.proxyless.discovery_call import DiscoveryCall, WrittenRoots
 from eventloop.backoff import Backoff, login_backoff
 from eventloop.threads import run_detached
-from mesh.proxyless.bootstrap import MAX_STREAMS, ROOTS_DELAY, ProgramCredentials, Subject
-from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, REVOCATIONS_HEADER, SUBJECT_HEADER
+from mesh.proxyless.bootstrap import MAX_STREAMS, ProgramCredentials, Subject
+from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
 from rpc.grpc.client import ClientCall, start_call
 from rpc.grpc.relay import RelayedCall
 from rpc.grpc.server import Call, GrpcServer
@@ -49,11 +49,8 @@ class ProgramLink:
 
     def __init__(self, access: AgentAccess, subject: Subject, directory: ProgramDirectory) -> None:
         self._access, self._subject, self._directory = access, subject, directory
-        self._failures = 0
-        self._streams: set[ResumingCall] = set()
-        self._written_revocations: int | None = None
-        self._read_revocations: int | None = None
-        """Those of the roots that the program has had time to read."""
+        self._failures = self._streams = 0
+        self._roots = WrittenRoots()
         self._is_connected = False
         self._is_reachable = asyncio.Event()
         """Also set while the agent refuses the token: it may still have to close the program's servers."""
@@ -113,7 +110,7 @@ class ProgramLink:
             self._access = self._access._replace(token=token or refused)
 
     async def _follow_credentials(self) -> None:
-        call = await self._start_call(CREDENTIALS_METHOD)
+        call = await self._start_call(CREDENTIALS_METHOD, {})
         notice = asyncio.get_running_loop().call_later(10, self._show_outage, _NO_CERTIFICATE)
         try:
             while True:
@@ -122,7 +119,7 @@ class ProgramLink:
                 if self._problems and not self._is_connected:
                     say("connected to the agent")
                 self._directory.write(self._subject, credentials)
-                self._note_written(credentials.revocations)
+                self._roots.update(credentials.revocations)
                 self._show(credentials.problems)
                 self.is_ready.set()
                 self._is_connected = True
@@ -130,20 +127,6 @@ class ProgramLink:
         finally:
             notice.cancel()
             call.close()
-
-    def _note_written(self, revocations: int) -> None:
-        """Only this process knows when new roots have reached the program's files, however late they come."""
-        if self._written_revocations is None and revocations == 0:
-            self._read_revocations = 0
-        elif revocations != self._written_revocations:
-            asyncio.get_running_loop().call_later(ROOTS_DELAY, self._note_read, revocations)
-        self._written_revocations = revocations
-
-    def _note_read(self, revocations: int) -> None:
-        """Tell the agent on new connections, so that it drains the program's servers."""
-        self._read_revocations = revocations
-        for stream in self._streams:
-            stream.close()
 
     def _show(self, problems: Sequence[str]) -> None:
         for problem in problems:
@@ -156,30 +139,23 @@ class ProgramLink:
         if problem not in self._problems:
             self._show([*self._problems[-10:], problem])
 
-    async def _start_call(self, method: str) -> ClientCall:
+    async def _start_call(self, method: str, further: Mapping[str, str]) -> ClientCall:
         addresses, tls, server_name, token, _ = self._access
-        metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token}
-        if self._read_revocations is not None:
-            metadata[REVOCATIONS_HEADER] = str(self._read_revocations)
+        metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token, **further}
         call = await start_call(addresses[self._failures % len(addresses)], tls, server_name, method, metadata=metadata)
         call.keep_alive()
         return call
 
     def _relay(self, call: Call) -> RelayedCall:
-        if len(self._streams) >= MAX_STREAMS:
+        if self._streams >= MAX_STREAMS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
-        stream = ResumingCall(self._start_discovery, self._show_discovery)
-        self._streams.add(stream)
-        return RelayedCall(call, stream, lambda _: self._streams.remove(stream))
+        self._streams += 1
+        discovery = DiscoveryCall(self._start_discovery, self._show_discovery, self._roots)
+        return RelayedCall(call, discovery, self._on_stream_close)
 
-    async def _start_discovery(self) -> ClientCall:
-        while True:
-            await self._is_reachable.wait()
-            revocations = self._read_revocations
-            call = await self._start_call(DISCOVERY_METHOD)
-            if revocations == self._read_revocations:
-                return call
-            call.close()  # Its header is outdated.
+    async def _start_discovery(self, metadata: Mapping[str, str]) -> ClientCall:
+        await self._is_reachable.wait()
+        return await self._start_call(DISCOVERY_METHOD, metadata)
 
     def _show_discovery(self, failure: str) -> None:
         """Say it once for all streams."""
@@ -187,3 +163,6 @@ class ProgramLink:
             self._is_discovery_failing = bool(failure)
             state = f"fails, and the program keeps its last rules: {failure}" if failure else "works again"
             say(f"an xDS stream to the agent {state}")
+
+    def _on_stream_close(self, error: CallError | None) -> None:
+        self._streams -= 1

@@ -240,7 +240,7 @@ def test_no_call_fails_while_the_root_rotates_and_the_agent_restarts(mesh, progr
         programs["go"].expect(DENIED, library)
 
 
-@pytest.mark.parametrize("outage", ["none", "agent", "commands"])
+@pytest.mark.parametrize("outage", ["none", "agent", "commands", "programs"])
 def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, programs, tmp_path, outage):
     for library in LIBRARIES:  # Node's server also drains when the rules of an earlier test go.
         programs["go"].expect(library, library)
@@ -281,6 +281,10 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, progra
                 for library in LIBRARIES:
                     programs[library].process.send_signal(signal.SIGSTOP)
                     recovery.callback(programs[library].process.send_signal, signal.SIGCONT)
+                recovery.callback(time.sleep, ROOTS_DELAY + 2)
+            elif outage == "programs":
+                for library in LIBRARIES:
+                    recovery.enter_context(programs[library].paused())
                 recovery.callback(time.sleep, ROOTS_DELAY + 2)
             server = cluster.servers[0]
             server.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
