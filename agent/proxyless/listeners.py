@@ -28,7 +28,7 @@ class ListenerKey(NamedTuple):
     peers: frozenset[str] = frozenset()
     library: str = ""
     revocations: int | None = None
-    """See `REVOCATIONS_HEADER`; a command of 0.8 sends none, nor any in the first seconds of a stream."""
+    """For a running server: those of the roots that it has read. One that starts has read the current roots."""
 
 
 class ListenerPlan(NamedTuple):
@@ -46,10 +46,10 @@ def plan_listener(key: ListenerKey, domains: Collection[str]) -> ListenerPlan:
     name, peers, library, revocations = key
     if name.startswith(SERVER_PREFIX):
         host, port = _split_port(unquote(name.removeprefix(SERVER_PREFIX)))
-        address = GrpcServerAddress(name, host.strip("[]"), port, library, revocations)
+        address = GrpcServerAddress(name, host.strip("[]"), port, library)
         return ListenerPlan(
             partial(compose_server, port),
-            partial(translate_server, address),
+            partial(translate_server, address, revocations=revocations or 0),
             lambda reason: close_server(address, DENIES_ALL + reason),
             port,
         )

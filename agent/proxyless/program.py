@@ -14,7 +14,7 @@ from eventloop.change_counter import ChangeCounter
 from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from mesh.envoy.retention.excess import ListenerRules, describe_rules
-from mesh.proxyless.bootstrap import ROOTS_DELAY, SERVER_PREFIX
+from mesh.proxyless.bootstrap import SERVER_PREFIX
 from mesh.proxyless.compose import with_listener
 from mesh.proxyless.resources import ListenerResources, ResourceKey
 from mesh.proxyless.targets import close_target
@@ -61,6 +61,10 @@ class WatchedListener:
         self.rules: ListenerRules = {}
         """Those of a server's `resources`."""
         self.port: int | None = None
+        self.read_revocations: int | None = None
+        """Those in a server's `resources`."""
+        self.latest_revocations: int | None = None
+        """Those in a server's snapshot."""
         self.called = ""
         """The label of a target's service."""
         self.task: asyncio.Task[None] | None = None
@@ -167,15 +171,15 @@ class GrpcProgram:
                     await use(handle.snapshot)
                 await changed.wait()
 
-    def watch(self, key: ListenerKey, stream: ProgramStream, is_resumed: bool) -> WatchedListener | None:
-        """Keep a listener's resources fresh for a stream, which may have earlier ones; None beyond the limits."""
+    def watch(self, key: ListenerKey, stream: ProgramStream) -> WatchedListener | None:
+        """Keep a listener's resources fresh for a stream; None beyond the limits."""
         if (listener := self.listeners.get(key)) is None:
             listener = WatchedListener(key.name)
             count = sum(item.is_server == listener.is_server for item in self.listeners.values())
             if count >= (MAX_SERVERS if listener.is_server else MAX_TARGETS):
                 return None
             self.listeners[key] = listener
-            listener.task = self._tasks.run("following a listener", self._follow_listener(key, listener, is_resumed))
+            listener.task = self._tasks.run("following a listener", self._follow_listener(key, listener))
         listener.streams.add(stream)
         return listener
 
@@ -191,7 +195,7 @@ class GrpcProgram:
                 if other.is_over_limit:
                     other.wake()
 
-    async def _follow_listener(self, key: ListenerKey, listener: WatchedListener, is_resumed: bool) -> None:
+    async def _follow_listener(self, key: ListenerKey, listener: WatchedListener) -> None:
         await checkpoint()
         try:
             plan = plan_listener(key, self._domains)
@@ -199,17 +203,18 @@ class GrpcProgram:
             self._publish(listener, close_target(key.name, f"{CALLS_FAIL}{error}"))
             return
         listener.port = plan.port
-        revocations = 0 if is_resumed else None  # A server that was running may have missed any.
+        listener.read_revocations = key.revocations
 
         async def translate(snapshot: Snapshot | None) -> None:
-            nonlocal revocations
+            nonlocal plan
             listener.called = snapshot.listeners[0].upstream if snapshot and snapshot.listeners else ""
+            if snapshot is not None and listener.is_server:
+                listener.latest_revocations = snapshot.trust[0].revocations
+                if listener.read_revocations is None:
+                    listener.read_revocations = listener.latest_revocations
+                    plan = plan_listener(key._replace(revocations=listener.read_revocations), self._domains)
             self._translations += 1
             try:
-                if snapshot is not None and listener.is_server and key.revocations is None:
-                    earlier, revocations = revocations, snapshot.trust[0].revocations
-                    if earlier not in (None, revocations):
-                        await asyncio.sleep(ROOTS_DELAY)
                 async with self._translating:  # Thousands of rules or endpoints take too long for the event loop.
                     resources = await asyncio.to_thread(_translate, plan, snapshot)
             finally:

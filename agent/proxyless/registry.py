@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import logging
-import re
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,7 +21,7 @@ from eventloop.fairness import checkpoint
 from mesh.explain.facts import ProxyQuery, ProxyReport
 from mesh.proxyless.bootstrap import MAX_STREAMS, Subject
 from mesh.services.labels import pod_key
-from mesh.services.native import DISCOVERY_METHOD, REVOCATIONS_HEADER, SUBJECT_HEADER
+from mesh.services.native import DISCOVERY_METHOD, SUBJECT_HEADER
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, PermissionDenied, RpcError
 from model.namespaces import is_valid_name
@@ -53,15 +52,6 @@ class _Admission:
     refused_at: float | None = None
 
 
-def _parse_revocations(call: Call) -> int | None:
-    """Return the count that a program's command has sent, if any. Raises CallError."""
-    if (text := call.metadata.get(REVOCATIONS_HEADER)) is None:
-        return None
-    if not re.fullmatch(r"[0-9]{1,18}", text):
-        raise CallError(Code.INVALID_ARGUMENT, f"{REVOCATIONS_HEADER}: not a count")
-    return int(text)
-
-
 class GrpcPrograms:
     """A program exists for as long as it has a stream."""
 
@@ -78,7 +68,6 @@ class GrpcPrograms:
             subject = msgspec.json.decode(call.metadata[SUBJECT_HEADER], type=Subject)
         except (msgspec.DecodeError, RecursionError) as error:
             raise CallError(Code.INVALID_ARGUMENT, f"{SUBJECT_HEADER}: {error}") from None
-        revocations = _parse_revocations(call)
         key = subject, call.token
         admission = self._admissions.get(key) or self._admit(subject, call, authorizer)
         self._check(admission, authorizer)
@@ -86,10 +75,8 @@ class GrpcPrograms:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
         self._admissions[key] = admission
         self._update_record(admission)
-        on_close = partial(self._forget_unused, key)
-        if method == DISCOVERY_METHOD:
-            return DiscoveryStream(admission.program, call, on_close, revocations)
-        return CredentialsStream(admission.program, call, on_close)
+        kind = DiscoveryStream if method == DISCOVERY_METHOD else CredentialsStream
+        return kind(admission.program, call, partial(self._forget_unused, key))
 
     def _admit(self, subject: Subject, call: Call, authorizer: Authorizer) -> _Admission:
         if bool(subject.node) != bool(subject.pod) or (subject.namespace and not is_valid_name(subject.namespace)):

@@ -17,10 +17,17 @@ from eventloop.fairness import checkpoint
 from eventloop.tasks import Tasks
 from mesh.envoy.messages import Message
 from mesh.identity.certificates import to_pkcs8
-from mesh.proxyless.bootstrap import MAX_REQUEST_BYTES, PEERS, ProgramCredentials
+from mesh.proxyless.bootstrap import (
+    MAX_REQUEST_BYTES,
+    PEERS,
+    READING_TIME,
+    SERVER_PREFIX,
+    WRITTEN_ROOTS,
+    ProgramCredentials,
+)
 from mesh.proxyless.compose import compose_credentials
 from mesh.proxyless.resources import ResourceKey
-from mesh.proxyless.stream import WorldStream
+from mesh.proxyless.stream import WorldStream, parse_revocations
 from mesh.snapshot.parts import Snapshot
 from model.errors import RpcError
 from rpc.grpc.server import Call
@@ -95,13 +102,17 @@ class _ProgramHandler:
 class DiscoveryStream(_ProgramHandler):
     """The xDS stream of a gRPC library."""
 
-    def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None], revocations: int | None) -> None:
-        """`revocations` is the value of `REVOCATIONS_HEADER`."""
+    def __init__(self, program: GrpcProgram, call: Call, on_close: Callable[[], None]) -> None:
         super().__init__(program, call, on_close)
-        self._revocations = revocations
         self._world = WorldStream(random.getrandbits(48))
         self._process: ListenerKey | None = None
         self._watched: dict[ListenerKey, WatchedListener] = {}
+        self._written_revocations: int | None = None
+        """Those in the program's files; a command of 0.8 does not report them."""
+        self._read_revocations: int | None = None
+        """Those for which this stream has last drained its servers."""
+        self._is_draining = False
+        self._is_acknowledged = asyncio.Event()
 
     @property
     def is_delivered(self) -> bool:
@@ -111,23 +122,66 @@ class DiscoveryStream(_ProgramHandler):
     def on_message(self, message: bytes) -> None:
         """Handle a request."""
         request = decode_request(message)
+        if request.type_url == WRITTEN_ROOTS:
+            self._written_revocations = parse_revocations(request.version_info)
+            self.wake()
+            return
         if self._process is None:
             peers = frozenset(request.node.metadata.fields[PEERS].string_value.split(",", MAX_NAMES))
-            library = f"{request.node.user_agent_name} {request.node.user_agent_version}"
-            self._process = ListenerKey("", peers, library, self._revocations)
+            self._process = ListenerKey("", peers, f"{request.node.user_agent_name} {request.node.user_agent_version}")
         self._world.receive(request)
+        if self._world.is_acknowledged:
+            self._is_acknowledged.set()
         self._program.answers += 1
         self.wake()
 
+    def _make_key(self, process: ListenerKey, name: str) -> ListenerKey:
+        if not name.startswith(SERVER_PREFIX):
+            return process._replace(name=name)
+        if self._read_revocations is None:
+            return process._replace(name=name, revocations=self._world.find_cached_revocations(name))
+        return process._replace(name=name, revocations=self._read_revocations)
+
+    def _follow_revocations(self) -> None:
+        """Start to drain the servers if their program has other roots than their listeners say."""
+        servers = [item for item in self._watched.values() if item.is_server]
+        if any(item.resources is None for item in servers):
+            return
+        read = [item.read_revocations for item in servers if item.read_revocations is not None]
+        if not read:
+            return
+        self._world.revocations = min(read)
+        revocations = self._written_revocations
+        if revocations is None:
+            revocations = max(item.latest_revocations or 0 for item in servers)
+        if set(read) != {revocations} and not self._is_draining:
+            self._is_draining = True
+            self._tasks.run("draining a gRPC program's servers", self._drain_servers(revocations))
+
+    async def _drain_servers(self, revocations: int) -> None:
+        """A caller with a stolen key reconnects at once, so the library must have read the new roots first.
+
+        It does not report that, and it or its command may be stalled. An answer shows that both are running.
+        """
+        await asyncio.sleep(READING_TIME)
+        self._is_acknowledged.clear()
+        self._world.repeat_listeners()
+        self.wake()
+        await self._is_acknowledged.wait()
+        await asyncio.sleep(READING_TIME)
+        self._read_revocations, self._is_draining = revocations, False
+        self.wake()
+
     async def _send_changes(self) -> None:
-        keys = [self._process._replace(name=name) for name in self._world.listeners] if self._process else []
+        keys = [self._make_key(self._process, name) for name in self._world.listeners] if self._process else []
         for key in self._watched.keys() - keys:
             del self._watched[key]
             self._program.unwatch(key, self)
         for key in itertools.filterfalse(self._watched.__contains__, keys):
             await checkpoint()
-            if (listener := self._program.watch(key, self, self._world.may_have_listener(key.name))) is not None:
+            if (listener := self._program.watch(key, self)) is not None:
                 self._watched[key] = listener
+        self._follow_revocations()
         for response in list(self._world.responses({key.name: x.resources for key, x in self._watched.items()})):
             self._call.send(response)
             await self._call.drain()

@@ -4,16 +4,16 @@ import asyncio
 import json
 import ssl
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from connect_proxy.proxyless.directory import ProgramDirectory
-from connect_proxy.proxyless.discovery_call import DiscoveryCall, WrittenRoots
+from connect_proxy.proxyless.resuming_call import ResumingCall
 from eventloop.backoff import Backoff, login_backoff
 from eventloop.threads import run_detached
-from mesh.proxyless.bootstrap import MAX_STREAMS, ProgramCredentials, Subject
+from mesh.proxyless.bootstrap import MAX_STREAMS, READING_TIME, ProgramCredentials, Subject
 from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
 from rpc.grpc.client import ClientCall, start_call
 from rpc.grpc.relay import RelayedCall
@@ -49,8 +49,10 @@ class ProgramLink:
 
     def __init__(self, access: AgentAccess, subject: Subject, directory: ProgramDirectory) -> None:
         self._access, self._subject, self._directory = access, subject, directory
-        self._failures = self._streams = 0
-        self._roots = WrittenRoots()
+        self._failures = 0
+        self._streams: set[ResumingCall] = set()
+        self._revocations: int | None = None
+        """Those of the roots that the program has had time to read."""
         self._is_connected = False
         self._is_reachable = asyncio.Event()
         """Also set while the agent refuses the token: it may still have to close the program's servers."""
@@ -110,7 +112,7 @@ class ProgramLink:
             self._access = self._access._replace(token=token or refused)
 
     async def _follow_credentials(self) -> None:
-        call = await self._start_call(CREDENTIALS_METHOD, {})
+        call = await self._start_call(CREDENTIALS_METHOD)
         notice = asyncio.get_running_loop().call_later(10, self._show_outage, _NO_CERTIFICATE)
         try:
             while True:
@@ -119,7 +121,10 @@ class ProgramLink:
                 if self._problems and not self._is_connected:
                     say("connected to the agent")
                 self._directory.write(self._subject, credentials)
-                self._roots.update(credentials.revocations)
+                if self._revocations is None:
+                    self._report_roots(credentials.revocations)
+                else:  # Until then, even a server that starts may get the earlier roots from its library.
+                    asyncio.get_running_loop().call_later(READING_TIME, self._report_roots, credentials.revocations)
                 self._show(credentials.problems)
                 self.is_ready.set()
                 self._is_connected = True
@@ -127,6 +132,13 @@ class ProgramLink:
         finally:
             notice.cancel()
             call.close()
+
+    def _report_roots(self, revocations: int) -> None:
+        """The xDS streams have connections of their own, maybe to other servers, and so may be ahead of the files."""
+        if revocations != self._revocations:
+            self._revocations = revocations
+            for stream in self._streams:
+                stream.report_roots(revocations)
 
     def _show(self, problems: Sequence[str]) -> None:
         for problem in problems:
@@ -139,23 +151,25 @@ class ProgramLink:
         if problem not in self._problems:
             self._show([*self._problems[-10:], problem])
 
-    async def _start_call(self, method: str, further: Mapping[str, str]) -> ClientCall:
+    async def _start_call(self, method: str) -> ClientCall:
         addresses, tls, server_name, token, _ = self._access
-        metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token, **further}
+        metadata = {SUBJECT_HEADER: json.dumps(msgspec.to_builtins(self._subject)), "x-consul-token": token}
         call = await start_call(addresses[self._failures % len(addresses)], tls, server_name, method, metadata=metadata)
         call.keep_alive()
         return call
 
     def _relay(self, call: Call) -> RelayedCall:
-        if self._streams >= MAX_STREAMS:
+        if len(self._streams) >= MAX_STREAMS:
             raise CallError(Code.RESOURCE_EXHAUSTED, f"a program has at most {MAX_STREAMS} streams")
-        self._streams += 1
-        discovery = DiscoveryCall(self._start_discovery, self._show_discovery, self._roots)
-        return RelayedCall(call, discovery, self._on_stream_close)
+        stream = ResumingCall(self._start_discovery, self._show_discovery)
+        if self._revocations is not None:
+            stream.report_roots(self._revocations)
+        self._streams.add(stream)
+        return RelayedCall(call, stream, lambda _: self._streams.remove(stream))
 
-    async def _start_discovery(self, metadata: Mapping[str, str]) -> ClientCall:
+    async def _start_discovery(self) -> ClientCall:
         await self._is_reachable.wait()
-        return await self._start_call(DISCOVERY_METHOD, metadata)
+        return await self._start_call(DISCOVERY_METHOD)
 
     def _show_discovery(self, failure: str) -> None:
         """Say it once for all streams."""
@@ -163,6 +177,3 @@ class ProgramLink:
             self._is_discovery_failing = bool(failure)
             state = f"fails, and the program keeps its last rules: {failure}" if failure else "works again"
             say(f"an xDS stream to the agent {state}")
-
-    def _on_stream_close(self, error: CallError | None) -> None:
-        self._streams -= 1

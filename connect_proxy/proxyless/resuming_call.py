@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from eventloop.backoff import Backoff
-from mesh.proxyless.bootstrap import MAX_REQUEST_BYTES, RESOURCE_TYPES
+from mesh.proxyless.bootstrap import MAX_REQUEST_BYTES, RESOURCE_TYPES, WRITTEN_ROOTS
 from model.codec.protobuf import Message, ProtobufError
 from rpc.grpc.relay import ServerCall
 from rpc.grpc.status import CallError, Code
@@ -40,6 +40,17 @@ class ResumingCall:
         self._node = b""
         """A library may describe itself only in its first request."""
         self._subscriptions: dict[str, _Subscription] = {}
+        self._revocations: int | None = None
+
+    def report_roots(self, revocations: int) -> None:
+        """Tell the agent, now and on each new connection, which roots the program has in its files."""
+        self._revocations = revocations
+        self._send_roots()
+
+    def _send_roots(self) -> None:
+        """The library's request comes first, since an agent learns from that which library it serves."""
+        if self._call is not None and self._subscriptions and self._revocations is not None:
+            self._call.send(_SUBSCRIPTION.encode(_Subscription(str(self._revocations), type_url=WRITTEN_ROOTS)))
 
     def send(self, message: bytes) -> None:
         """Note a request, and forward it if there is a connection. Raises CallError."""
@@ -50,10 +61,13 @@ class ResumingCall:
         except ProtobufError:
             raise CallError(Code.INVALID_ARGUMENT, "not a DiscoveryRequest") from None
         self._node = self._node or subscription.node
+        is_first = not self._subscriptions
         if subscription.type_url in RESOURCE_TYPES:
             self._subscriptions[subscription.type_url] = subscription._replace(node=self._node)
         if self._call is not None:
             self._call.send(message)
+        if is_first:
+            self._send_roots()
 
     async def receive(self) -> bytes:
         """Return the next response, however long the agent is away. Raises CallError."""
@@ -64,6 +78,7 @@ class ResumingCall:
                     self._call = await self._connect()
                     for subscription in self._subscriptions.values():
                         self._call.send(_SUBSCRIPTION.encode(subscription))
+                    self._send_roots()
                 response = await self._call.receive()
             except CallError as error:
                 if error.code in _FINAL:
@@ -79,7 +94,7 @@ class ResumingCall:
             await asyncio.sleep(backoff.next_delay())
 
     def close(self) -> None:
-        """Close the current connection; `receive` opens another."""
+        """Close the current connection."""
         if self._call is not None:
             self._call.close()
             self._call = None

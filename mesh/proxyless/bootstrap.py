@@ -20,8 +20,10 @@ RESOURCE_TYPES = (LISTENER, ROUTES, CLUSTER, ENDPOINTS)
 MAX_REQUEST_BYTES = 512 << 10
 MAX_STREAMS = 512
 """Per program. Each process has one for its servers, and one for each target."""
-ROOTS_DELAY = 3.0
-"""Seconds for a server to read the new roots before it drains, or a caller could reconnect with a revoked one."""
+READING_TIME = 1.5
+"""Seconds in which a running library reads new files; it looks for them every second."""
+WRITTEN_ROOTS = "lictor/written-roots"
+"""The type of a request that a command adds. Its version is `ProgramCredentials.revocations` of the program's files."""
 
 
 class Subject(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -31,16 +31,13 @@ class GrpcServerAddress(NamedTuple):
     host: str
     port: int
     library: str = ""
-    revocations: int | None = None
-    """Those of the roots that the server has read, if its command has said so."""
 
 
-def translate_server(server: GrpcServerAddress, snapshot: Snapshot) -> ListenerResources:
-    """Return the resources for a server."""
+def translate_server(server: GrpcServerAddress, snapshot: Snapshot, revocations: int = 0) -> ListenerResources:
+    """Return the resources for a server; `revocations` are those of the roots that it has read."""
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     if not authorizations:
         return close_server(server, *snapshot.problems)
-    revocations = snapshot.trust[0].revocations if server.revocations is None else server.revocations
     try:
         access = grpc_access_rules(authorizations)
         access = with_expressions(access) if inverts_case(server.library) else access

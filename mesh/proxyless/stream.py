@@ -3,6 +3,7 @@
 Each request names all resources of a type that the client wants. A response of listeners or clusters has all of them.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
@@ -14,6 +15,11 @@ from mesh.proxyless.bootstrap import RESOURCE_TYPES
 from mesh.proxyless.resources import ListenerResources, ResourceKey, encode
 
 MAX_REASON = 1000
+
+
+def parse_revocations(text: str) -> int:
+    """Return a count of revocations. Anything else counts as none, which can only cause a needless drain."""
+    return int(text) if re.fullmatch(r"[0-9]{1,18}", text) else 0
 
 
 @dataclass(slots=True)
@@ -41,20 +47,28 @@ class WorldStream:
         self._current: Mapping[str, ListenerResources | None] = {}
         self._probe = 0
         """The last response whose only purpose was its acknowledgement."""
+        self._must_repeat = False
+        self.revocations = 0
+        """Those in the listeners of the client's servers. They follow a dot in the version, for its next stream."""
+        self._cached_revocations = 0
 
     @property
     def listeners(self) -> tuple[str, ...]:
         """The names of the listeners that the client wants."""
         return self._interests[LISTENER].names
 
-    def may_have_listener(self, name: str) -> bool:
-        """Return whether the client may have a listener from an earlier stream."""
-        return name in (self._interests[LISTENER].cached or ())
+    def find_cached_revocations(self, name: str) -> int | None:
+        """Return the `revocations` of a listener that the client may have from an earlier stream."""
+        return self._cached_revocations if name in (self._interests[LISTENER].cached or ()) else None
+
+    def repeat_listeners(self) -> None:
+        """Send the listeners again, so that the client has something to acknowledge."""
+        self._must_repeat = True
 
     @property
     def is_acknowledged(self) -> bool:
         """Whether the client has answered the last response."""
-        return self._acknowledged == self._version
+        return self._acknowledged == self._version and not self._must_repeat
 
     @property
     def rejections(self) -> dict[ResourceKey, str]:
@@ -71,6 +85,8 @@ class WorldStream:
         interest.names = tuple(dict.fromkeys(request.resource_names))
         if interest.cached is None:
             interest.cached = frozenset(interest.names if request.version_info else ())
+            if request.type_url == LISTENER:
+                self.revocations = self._cached_revocations = parse_revocations(request.version_info.partition(".")[2])
         for name in interest.sent.keys() - interest.names:
             del interest.sent[name], interest.versions[name]
             interest.rejected.pop(name, None)
@@ -121,7 +137,7 @@ class WorldStream:
                     changed[name] = interest.sent[name] = wanted
             if kind not in (LISTENER, CLUSTER):  # One by one, so that a rejection or a size concerns no other.
                 yield from (self._respond(kind, {name: wanted}) for name, wanted in changed.items())
-            elif changed:
+            elif changed or (kind == LISTENER and self._must_repeat):
                 # The client judges them all again, except those that a fallback replaces.
                 interest.rejected = {name: x for name, x in interest.rejected.items() if x[0] != interest.sent[name]}
                 yield self._respond(kind, interest.sent)
@@ -130,9 +146,13 @@ class WorldStream:
         self._version += 1
         version = str(self._version)
         self._interests[kind].versions.update(dict.fromkeys(resources, version))
+        label = version
+        if kind == LISTENER:
+            self._must_repeat = False
+            label = f"{version}.{self.revocations}"
         packed = [{"type_url": kind, "value": value} for value in resources.values()]
         return encode(
-            discovery_pb2.DiscoveryResponse(type_url=kind, version_info=version, nonce=version, resources=packed)
+            discovery_pb2.DiscoveryResponse(type_url=kind, version_info=label, nonce=version, resources=packed)
         )
 
 

@@ -15,8 +15,6 @@ DISCOVERY_METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/Strea
 CREDENTIALS_METHOD = "/lictor.mesh.Programs/WatchCredentials"
 SUBJECT_HEADER = "x-lictor-instance"
 """Names the instance in the calls of both methods."""
-REVOCATIONS_HEADER = "x-lictor-revocations"
-"""In an xDS call: `ProgramCredentials.revocations` of the roots that the program has had time to read."""
 DENIES_ALL, CALLS_FAIL = "all calls are denied: ", "calls fail: "
 """The beginnings of the problems that close a program's server, and one of its targets."""
 UNREADABLE = f"{CALLS_FAIL}the token of its command may not read "

@@ -8,12 +8,11 @@ import pytest
 from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest
 
 from connect_proxy.proxyless.directory import ProgramDirectory
-from connect_proxy.proxyless.discovery_call import DiscoveryCall, WrittenRoots
 from connect_proxy.proxyless.link import AgentAccess, ProgramLink
 from connect_proxy.proxyless.resuming_call import ResumingCall
 from mesh.envoy.resource import CLUSTER, LISTENER
-from mesh.proxyless.bootstrap import SERVER_PREFIX, ProgramCredentials, Subject
-from mesh.services.native import DISCOVERY_METHOD, REVOCATIONS_HEADER
+from mesh.proxyless.bootstrap import WRITTEN_ROOTS, ProgramCredentials, Subject
+from mesh.services.native import DISCOVERY_METHOD
 from rpc.grpc.client import ClientCall, ClientConnection
 from rpc.grpc.status import CallError, Code
 
@@ -64,6 +63,22 @@ async def test_a_new_connection_gets_the_last_subscriptions_without_verdicts():
         await call.receive()
 
 
+async def test_each_connection_learns_of_the_written_roots_after_the_librarys_first_request():
+    first, second = connections = [Connection(b"1", Code.UNAVAILABLE), Connection(b"2")]
+
+    async def connect():
+        return connections.pop(0)
+
+    call, request = ResumingCall(connect, pytest.fail), DiscoveryRequest(type_url=LISTENER, resource_names=["a"])
+    none, one = (DiscoveryRequest(type_url=WRITTEN_ROOTS, version_info=count) for count in "01")
+    call.report_roots(0)
+    assert await call.receive() == b"1"
+    call.send(request.SerializeToString())
+    call.report_roots(1)
+    assert await call.receive() == b"2"
+    assert (first.requests, second.requests) == ([request, none, one], [request, one])
+
+
 async def test_the_command_reports_each_failure_of_either_stream_once_and_its_end(monkeypatch, capsys):
     credentials = msgspec.json.encode(ProgramCredentials("", "", {}))
     results = ["closed", "reset", "closed", credentials, *[Code.INTERNAL] * 3, b"rules"]
@@ -92,53 +107,6 @@ async def test_the_command_reports_each_failure_of_either_stream_once_and_its_en
         "lictor: an xDS stream to the agent fails, and the program keeps its last rules: the end",
         "lictor: an xDS stream to the agent works again",
     ]
-
-
-class ClosableConnection(Connection):
-    def __init__(self):
-        super().__init__()
-        self.closed = asyncio.Event()
-
-    async def receive(self):
-        await self.closed.wait()
-        raise CallError(Code.UNAVAILABLE, "closed")
-
-    def close(self):
-        self.closed.set()
-
-
-async def test_the_agent_learns_of_a_revocation_only_after_a_servers_library_has_answered(monkeypatch):
-    monkeypatch.setattr("connect_proxy.proxyless.discovery_call.ROOTS_DELAY", 0.01)
-    roots, headers = WrittenRoots(), asyncio.Queue()
-
-    async def connect(metadata):
-        headers.put_nowait(metadata.get(REVOCATIONS_HEADER))
-        return ClosableConnection()
-
-    def ask_for(name):
-        call.send(DiscoveryRequest(type_url=LISTENER, resource_names=[name]).SerializeToString())
-
-    async def expect_no_connection():
-        await asyncio.sleep(0.5)
-        assert headers.empty()
-
-    roots.update(0)
-    call = DiscoveryCall(connect, lambda _: None, roots)
-    async with asyncio.TaskGroup() as tasks:
-        receiving = tasks.create_task(call.receive())
-        ask_for("api")
-        assert await headers.get() == "0"
-        roots.update(1)
-        await expect_no_connection()  # A client has nothing to drain.
-        ask_for(f"{SERVER_PREFIX}0.0.0.0:80")
-        assert await headers.get() == "0"
-        await expect_no_connection()  # The library is frozen.
-        ask_for(f"{SERVER_PREFIX}0.0.0.0:80")
-        assert await headers.get() == "1"
-        roots.update(1)
-        await expect_no_connection()
-        receiving.cancel()
-    call.close()
 
 
 @pytest.mark.parametrize(("size", "reason"), [(1, "not a DiscoveryRequest"), (1 << 20, "must not exceed")])

@@ -2,6 +2,8 @@
 
 import json
 import signal
+import time
+from queue import SimpleQueue
 
 import grpc
 import psutil
@@ -10,7 +12,8 @@ from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, Discovery
 
 from agent.proxyless.program import MAX_TARGETS
 from mesh.envoy.resource import LISTENER
-from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, REVOCATIONS_HEADER, SUBJECT_HEADER
+from mesh.proxyless.bootstrap import READING_TIME, WRITTEN_ROOTS
+from mesh.services.native import CREDENTIALS_METHOD, DISCOVERY_METHOD, SUBJECT_HEADER
 from tests.mesh.proxyless.world import SERVER
 from tests.support.process import Agent, denying, dev_agent, free_ports
 from tests.support.tools import ROOT, script_command
@@ -32,14 +35,12 @@ def mesh(agent):
         yield mesh
 
 
-def open_stream(channel, *requests, method=DISCOVERY_METHOD, subject='{"id": "job"}', token="", revocations=""):
+def open_stream(channel, *requests, method=DISCOVERY_METHOD, subject='{"id": "job"}', token=""):
     def send():
         yield from requests
         until(lambda: calls and calls[0].done(), 600)
 
     calls, metadata = [], [("x-consul-token", token), *([(SUBJECT_HEADER, subject)] if subject else [])]
-    if revocations:
-        metadata.append((REVOCATIONS_HEADER, revocations))
     calls.append(channel.stream_stream(method)(send(), metadata=metadata, timeout=90))
     return calls[0]
 
@@ -148,23 +149,53 @@ def test_targets_beyond_the_limit_are_reported_and_cost_no_server_its_rules(agen
         assert open_stream(channel, subject="").code().name == "UNIMPLEMENTED"
 
 
-def test_a_revocation_changes_a_servers_listener_when_its_command_says_so_or_cannot(tmp_path):
-    def read_listener(responses):
-        return DiscoveryResponse.FromString(next(responses)).resources[0]
+class Library:
+    """A stream with one server, which answers only when it is told to."""
 
+    def __init__(self, channel, version=""):
+        self._requests = SimpleQueue()
+        call = channel.stream_stream(DISCOVERY_METHOD, DiscoveryRequest.SerializeToString, DiscoveryResponse.FromString)
+        self.responses = call(iter(self._requests.get, None), metadata=[(SUBJECT_HEADER, '{"id": "job"}')], timeout=90)
+        self.responses.add_done_callback(lambda _: self._requests.put(None))
+        self._requests.put(DiscoveryRequest(type_url=LISTENER, resource_names=[SERVER], version_info=version))
+
+    def read_listener(self):
+        self.last = next(self.responses)
+        return self.last.resources[0]
+
+    def answer(self):
+        self._requests.put(DiscoveryRequest(type_url=LISTENER, resource_names=[SERVER], response_nonce=self.last.nonce))
+
+    def report_roots(self, revocations):
+        self._requests.put(DiscoveryRequest(type_url=WRITTEN_ROOTS, version_info=revocations))
+
+
+def test_a_revocation_changes_a_servers_listener_only_once_it_can_have_read_the_roots(tmp_path):
     with (
         dev_agent(tmp_path, ports={"grpc": free_ports(1)[0]}) as agent,
         grpc.insecure_channel(f"127.0.0.1:{agent.ports['grpc']}") as channel,
     ):
         assert agent.cli("services", "register", "-name=job", "-grpc-native").returncode == 0
-        without_header = open_stream(channel, ask_for(SERVER))
-        before = read_listener(without_header)
+        running, frozen, without_roots = libraries = [Library(channel) for _ in range(3)]
+        without_roots.report_roots("0")
+        before, *_ = [library.read_listener() for library in libraries]
         agent.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
-        after = read_listener(without_header)
+        assert running.read_listener() == frozen.read_listener() == before
+        running.answer()
+        after = running.read_listener()
         assert after != before
-        assert read_listener(open_stream(channel, ask_for(SERVER), revocations="0")) == before
-        assert read_listener(open_stream(channel, ask_for(SERVER), revocations="1")) == after
-        assert open_stream(channel, revocations="-1").details() == f"{REVOCATIONS_HEADER}: not a count"
+
+        time.sleep(2 * READING_TIME)
+        without_roots.report_roots("1")
+        assert without_roots.read_listener() == before
+        without_roots.answer()
+        assert without_roots.read_listener() == after
+
+        assert Library(channel, running.last.version_info).read_listener() == after
+        resumed = Library(channel, frozen.last.version_info)
+        assert resumed.read_listener() == resumed.read_listener() == before
+        resumed.answer()
+        assert resumed.read_listener() == after
 
 
 def test_only_a_token_that_writes_the_service_gets_its_key_and_only_while_it_exists(tmp_path):

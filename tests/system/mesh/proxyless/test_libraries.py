@@ -16,7 +16,7 @@ from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, Discovery
 from hyperframe.frame import Frame, GoAwayFrame, SettingsFrame
 
 from mesh.envoy.resource import LISTENER
-from mesh.proxyless.bootstrap import ROOTS_DELAY
+from mesh.proxyless.bootstrap import READING_TIME
 from mesh.services.native import DISCOVERY_METHOD
 from tests.support.process import free_ports
 from tests.support.stolen_keys import create_thief_context
@@ -281,11 +281,11 @@ def test_a_revocation_ends_the_connections_of_a_stolen_key(cluster, mesh, progra
                 for library in LIBRARIES:
                     programs[library].process.send_signal(signal.SIGSTOP)
                     recovery.callback(programs[library].process.send_signal, signal.SIGCONT)
-                recovery.callback(time.sleep, ROOTS_DELAY + 2)
+                recovery.callback(time.sleep, 4 * READING_TIME)
             elif outage == "programs":
                 for library in LIBRARIES:
                     recovery.enter_context(programs[library].paused())
-                recovery.callback(time.sleep, ROOTS_DELAY + 2)
+                recovery.callback(time.sleep, 4 * READING_TIME)
             server = cluster.servers[0]
             server.json("PUT", "/v1/connect/ca/rotate", {"Revoke": True, "Wait": "0s"})
             until(lambda: len(server.json("GET", "/v1/connect/ca/roots")["Roots"]) == 1)
