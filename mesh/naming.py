@@ -584,6 +584,17 @@ def is_behind_listener(name: str) -> bool:
     return is_detection(name) or is_detection(name.partition("~")[2]) or name.endswith(_INSPECTION)
 
 
+def callee_name(key: str) -> str:
+    """Return the name of an internal listener in `mesh.envoy.first_calls`, and of the cluster that leads to it."""
+    return f"{CALLEE_STATS}_{key}"
+
+
+def find_callee_key(name: str) -> str | None:
+    """Return the `key` of a name from `callee_name`; None for any other name."""
+    match = _CALLEE.fullmatch(name)
+    return match[1] if match else None
+
+
 def is_outbound_detection(name: str) -> bool:
     return name.startswith(detection(_DESTINATIONS))
 
@@ -608,6 +619,8 @@ PERMISSIVE_LISTENER = "permissive_public_listener"
 OUTBOUND_LISTENER = "outbound_listener"
 PREPARED_QUERY = "prepared_query"
 INSPECTION_STATS = "inspection"
+CALLEE_STATS = "callee"
+_CALLEE = re.compile(rf"{CALLEE_STATS}_([0-9a-f]{{12}})")
 _INSPECTION = "#inspection"
 _DETECTION = "detection_"
 _DESTINATIONS = "destinations:"
@@ -715,6 +728,8 @@ DETECTED_STATS = "detected"
 BARRED_STATS = "barred"
 FORBIDDEN_ROUTES = "forbidden"
 """Counts connections to the address of a service that the caller may not call."""
+HOLDING_STATS = "first_call"
+"""Counts the connections of a proxy that loads services when they are first dialed."""
 
 
 def outbound_stats(name: str) -> str:

@@ -17,6 +17,7 @@ import msgspec
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.envoy.admin_guard import MAY_BE_ADMIN
 from mesh.envoy.bootstrap.config import DEFAULT_ADMIN, Address
+from mesh.envoy.delta.callees import Dialed
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
@@ -38,10 +39,13 @@ class _TranslationInput(msgspec.Struct, frozen=True, gc=False):
     snapshot: Snapshot
     taps: tuple[TapFilter, ...]
     network: Network | None
+    dialed: Dialed
 
     def is_same(self, other: "_TranslationInput") -> bool:
         """Compare snapshots by identity: they are large, and an unchanged one stays the same object."""
-        return self.snapshot is other.snapshot and (self.taps, self.network) == (other.taps, other.network)
+        if self.snapshot is not other.snapshot or self.dialed is not other.dialed:
+            return False
+        return (self.taps, self.network) == (other.taps, other.network)
 
 
 class _Single(NamedTuple):
@@ -63,6 +67,7 @@ class Translation(msgspec.Struct, frozen=True, gc=False):
     combined: "Combined | None"
 
 
+_NOTHING_DIALED = Dialed()
 _BUSY: dict[Outline, asyncio.Future[Translation]] = {}
 """The threads that are translating for transparent proxies."""
 
@@ -99,10 +104,15 @@ class Translator:
         self._prepared: Translation | None = None
 
     def translate(
-        self, proxy_id: str, snapshot: Snapshot, taps: tuple[TapFilter, ...], network: Network | None = None
+        self,
+        proxy_id: str,
+        snapshot: Snapshot,
+        taps: tuple[TapFilter, ...],
+        network: Network | None = None,
+        dialed: Dialed = _NOTHING_DIALED,
     ) -> Translation | None:
         """Translate a snapshot; returns the same object while nothing has changed. None while a thread is working."""
-        source = _TranslationInput(snapshot, taps, network)
+        source = _TranslationInput(snapshot, taps, network, dialed)
         previous = self._translations.get(proxy_id)
         if previous is not None and previous.source.is_same(source):
             return previous
@@ -138,11 +148,11 @@ class Translator:
         translation = self._translations.get(proxy_id)
         return translation.problems if translation is not None else ()
 
-    def prepare(self, proxy_id: str, snapshot: Snapshot) -> None:
+    def prepare(self, proxy_id: str, snapshot: Snapshot, dialed: Dialed = _NOTHING_DIALED) -> None:
         """Build the resources for the upcoming snapshot. Called in a thread."""
         previous = self._translations.get(proxy_id)
         taps = previous.source.taps if previous is not None else ()
-        self._prepared = self._translate_now(proxy_id, _TranslationInput(snapshot, taps, None), previous)
+        self._prepared = self._translate_now(proxy_id, _TranslationInput(snapshot, taps, None, dialed), previous)
 
     def retain(self, proxy_ids: Collection[str]) -> None:
         """Drop the translations of all other proxies."""
@@ -176,9 +186,10 @@ class Translator:
         if isinstance(snapshot, TransparentSnapshot):
             earlier = previous.combined if previous is not None and previous.single is single else None
             settings = self._envoy_version, admin, self._counts_traffic, self._hosted is None
-            combined = self._calls.add_calls(resources, snapshot, earlier, *settings)
+            form = earlier.form if earlier is not None else self._calls.describe_form(snapshot, *settings)
+            combined = self._calls.add_calls(resources, snapshot, form, source.dialed, earlier)
             resources = combined.resources
-            problems += combined.shared.problems
+            problems += combined.problems
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from mesh.envoy.bootstrap.config import HAS_INTERNAL_LISTENERS
-from mesh.envoy.versions import INTERNAL_LISTENERS, NO_WASM, WASM_RUNTIME
+from mesh.envoy.bootstrap.config import HAS_INTERNAL_LISTENERS, LOADS_ON_FIRST_CALL
+from mesh.envoy.versions import FIRST_CALLS, INTERNAL_LISTENERS, NO_WASM, WASM_RUNTIME
 from model.namespaces import Stored, stored
 
 
@@ -76,6 +76,8 @@ def format_version(node: Node) -> str:
         parts.append(NO_WASM)
     if node.metadata.fields[HAS_INTERNAL_LISTENERS].string_value:
         parts.append(INTERNAL_LISTENERS)
+    if node.metadata.fields[LOADS_ON_FIRST_CALL].string_value:
+        parts.append(FIRST_CALLS)
     return "+".join(parts)
 
 

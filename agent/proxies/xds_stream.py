@@ -36,6 +36,7 @@ from mesh.envoy.bootstrap.config import (
     WHOLE_HOST,
     parse_admin_address,
 )
+from mesh.envoy.delta.callees import Callees
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
 from mesh.envoy.resource import FILTER, LISTENER, ORDER, SECRET, Resources
@@ -84,7 +85,7 @@ class DeltaXdsStream:
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
         *("__weakref__", "_is_host", "_access", "history", "node", "_client", "_links", "_denial_timer"),
-        *("answers", "_has_secrets", "_closed", "addresses"),
+        *("answers", "_has_secrets", "_closed", "addresses", "_callees"),
     )
 
     def __init__(self, xds_server: "XdsServer", call: Call) -> None:
@@ -98,6 +99,7 @@ class DeltaXdsStream:
         self._authorizer: Authorizer | None = None
         self.delta = DeltaStream(f"{uuid.uuid4().hex[:8]}.")
         self.history: ChainHistory
+        self._callees = Callees()
         self._source: SnapshotSource | None = None
         self._version = 0
         self._close_callbacks: list[Callable[[], None]] = []
@@ -353,6 +355,8 @@ class DeltaXdsStream:
         )
         if self.history.receive(request):
             self.refresh()
+        if self._callees.receive(request):
+            self.refresh()
         self._note_request(request)
         if is_rejection or self.problems:
             problems = self.delta.problems
@@ -362,7 +366,7 @@ class DeltaXdsStream:
                     "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, request.kind, reason
                 )
             self.problems = problems
-        if not self.delta.is_settled:
+        if not self.delta.is_settled or self._callees.is_waiting:
             self._xds_server.schedule(self)
         else:
             self._stop_awaiting_ack()
@@ -396,6 +400,9 @@ class DeltaXdsStream:
         self.due = False
         if self not in self._xds_server.streams:
             return
+        if self._may_begin_round():
+            self._callees.begin_round()
+            self._version = -1
         try:
             if not self._update_target():
                 return
@@ -406,6 +413,8 @@ class DeltaXdsStream:
             return
         except Exception:
             log.exception("cannot create the resources of a proxy: proxy=%s", self._label)
+        if self._may_begin_round():  # The last one has had nothing for Envoy to answer.
+            self._xds_server.schedule(self)
         self._stop_awaiting_ack()
         if self.delta.is_waiting:
             self._xds_server.ack_timeouts.start(self)
@@ -413,6 +422,10 @@ class DeltaXdsStream:
             self._denial_timer = asyncio.get_running_loop().call_later(DENIAL_DELAY, self._hurry_denials)
         if self.delta.has_rejections and self._retry_timer is None:  # Even under constant updates.
             self._retry_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._retry)
+
+    def _may_begin_round(self) -> bool:
+        """Return whether Envoy has dialed further services, and has got the earlier ones."""
+        return self._callees.is_waiting and self._version > 0 and self.delta.has_sent_listeners
 
     def _update_target(self) -> bool:
         """Set the resources that Envoy is to have; returns whether they are known. Raises RpcError."""
@@ -475,7 +488,10 @@ class DeltaXdsStream:
             if not snapshots:
                 return _NO_RESOURCES
             ((label, single),) = snapshots.items()
-            translated = self._translator.translate(label, single, self._xds_server.taps.filters_of_proxy(single))
+            taps = self._xds_server.taps.filters_of_proxy(single)
+            translated = self._translator.translate(label, single, taps, dialed=self._callees.dialed)
+            if translated is not None and translated.combined is not None:
+                self._callees.keep(translated.combined.loaded.preloaded)
             return translated.resources if translated is not None else None
         if self._hosted is None:
             self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
@@ -494,7 +510,7 @@ class DeltaXdsStream:
 
     def _prepare(self, snapshot: Snapshot) -> None:
         """Build resources in a thread, before the event loop needs them."""
-        self._translator.prepare(self._label, snapshot)
+        self._translator.prepare(self._label, snapshot, self._callees.dialed)
 
     def on_ack_timeout(self) -> None:
         """Wait until Envoy has read everything: hundreds of new clusters may still keep it busy."""

@@ -16,9 +16,11 @@ from envoy.extensions.matching.input_matchers.ip.v3 import ip_pb2
 from google.protobuf import wrappers_pb2
 from xds.type.matcher.v3 import matcher_pb2
 
+from mesh import naming
 from mesh.envoy import pod_directory
 from mesh.envoy.messages import Message, named_config
 from mesh.envoy.pod_addresses import PORT_PATTERN
+from mesh.envoy.pod_directory import service_key
 from mesh.services.pod_addresses import ANY_PORT
 from mesh.snapshot.parts import FilterChain, Listener
 
@@ -30,6 +32,7 @@ _PROTOCOLS_INPUT = named_config("alpn", network_inputs_pb2.ApplicationProtocolIn
 _SOURCE_INPUT = named_config("source", network_inputs_pb2.SourceIPInput())
 _POD_INPUT = named_config(pod_directory.SERVICE, network_inputs_pb2.FilterStateInput(key=pod_directory.SERVICE))
 _PORT_NUMBER = {"safe_regex": {"google_re2": {}, "regex": PORT_PATTERN}}
+_IS_IN_TABLES = {"input": _POD_INPUT, "value_match": {"safe_regex": {"google_re2": {}, "regex": ".+"}}}
 _OnMatch = dict[str, Any]
 _Named = tuple[FilterChain, str]
 
@@ -45,7 +48,14 @@ def chain_matcher(listener: Listener, names: Sequence[str]) -> Message:
     """Return the matcher for the chains of a listener with these names; a further name is that of the default one."""
     chains = list(zip(listener.chains, names, strict=False))
     default = _choose(names[-1] if len(names) > len(chains) else "none")
-    choice = _select_transparent(chains, default) if listener.is_transparent else _select(chains, _LEVELS, default)
+    if naming.find_callee_key(listener.name):
+        choice = _select_callee(chains, default)
+    elif listener.holds_calls:
+        choice = _select_holding(chains[0], chains[1:], default)
+    elif listener.is_transparent:
+        choice = _select_transparent(chains, default)
+    else:
+        choice = _select(chains, _LEVELS, default)
     return matcher_pb2.Matcher(**choice.get("matcher", {"on_no_match": choice}))
 
 
@@ -63,13 +73,34 @@ def _select(chains: Sequence[_Named], levels: Sequence[_Level], default: _OnMatc
 
 
 def _select_transparent(chains: Sequence[_Named], default: _OnMatch) -> _OnMatch:
+    """The chains for Pods precede all others."""
+    pods = {service_key(chain.pods): _at_all_ports(chain, name, default) for chain, name in chains if chain.pods}
+    others = [item for item in chains if not item[0].pods]
+    return _by_value(_POD_INPUT, pods, _select_by_address(others, default, default))
+
+
+def _select_holding(holding: _Named, chains: Sequence[_Named], default: _OnMatch) -> _OnMatch:
+    """Every address in the tables is for the `holding` chain, unless another has its name there."""
+    held, by_key = _choose(holding[1]), defaultdict[str, list[_Named]](list)
+    for chain, name in chains:
+        if chain.pods:
+            by_key[service_key(chain.pods)].append((chain, name))
+    listed = {key: _select(group, (_PORT,), held) for key, group in by_key.items()}
+    others = _select_by_address([item for item in chains if not item[0].pods], default, default)
+    return _by_value(_POD_INPUT, listed, _first_of([(_IS_IN_TABLES, held)], others))
+
+
+def _select_callee(chains: Sequence[_Named], default: _OnMatch) -> _OnMatch:
+    """The default chain is only for the ports that a chain leaves to it, since the tables may be outdated."""
+    first, name = chains[0]
+    if first.pods:
+        return _at_all_ports(first, name, default)
+    return _select_by_address(chains, default, _choose("none"))
+
+
+def _select_by_address(chains: Sequence[_Named], default: _OnMatch, unknown: _OnMatch) -> _OnMatch:
     """Addresses that have a chain without a port take every connection to them."""
-
-    def at_all_ports(chain: FilterChain, name: str) -> _OnMatch:
-        return _PORT.branch(dict.fromkeys(map(str, chain.other_ports), default), _choose(name))
-
-    pods = {pod_directory.service_key(chain.pods): at_all_ports(chain, name) for chain, name in chains if chain.pods}
-    services = {chain.addresses: at_all_ports(chain, name) for chain, name in chains if not (chain.port or chain.pods)}
+    services = {chain.addresses: _at_all_ports(chain, name, default) for chain, name in chains if not chain.port}
     with_port: dict[tuple[str, ...], list[_Named]] = defaultdict(list)
     for chain, name in chains:
         if chain.port:
@@ -77,8 +108,11 @@ def _select_transparent(chains: Sequence[_Named], default: _OnMatch) -> _OnMatch
     choices = {}
     for addresses, choice in services.items():
         choices.update(dict.fromkeys(addresses, _select(with_port[addresses], (_PORT, _SERVER_NAME), choice)))
-    others = _ADDRESS.branch(choices, _select(with_port[()], (_PORT, _ADDRESS, _SERVER_NAME), default))
-    return _by_value(_POD_INPUT, pods, others)
+    return _ADDRESS.branch(choices, _select(with_port[()], (_PORT, _ADDRESS, _SERVER_NAME), unknown))
+
+
+def _at_all_ports(chain: FilterChain, name: str, default: _OnMatch) -> _OnMatch:
+    return _PORT.branch(dict.fromkeys(map(str, chain.other_ports), default), _choose(name))
 
 
 def cidr_range(text: str) -> dict[str, Any]:

@@ -38,6 +38,7 @@ _INTERNAL_FIELDS = frozenset(
     )
 )
 """The fields of a listener that do not concern its socket."""
+_Chains = tuple[FilterChain, ...]
 
 
 class Half(NamedTuple):
@@ -78,7 +79,7 @@ def _is_at_risk(listener: Listener) -> bool:
 
     The result changes only together with the listener's filters, since Envoy then closes all connections anyway.
     """
-    if listener.custom or naming.is_detection(listener.name):
+    if listener.custom or naming.is_detection(listener.name) or naming.find_callee_key(listener.name):
         return False
     if may_wait_for_silent_callers(listener):
         return True
@@ -98,31 +99,28 @@ def _takes_any_bytes(chain: FilterChain) -> bool:
 
 def _split(listener: Listener, logs_server_names: bool) -> Iterator[tuple[Listener, Half]]:
     """Yield the inspecting listener, which must exist first, and the front."""
-    front, inspected, destinations = tuple[FilterChain, ...](), listener.chains, [(tuple[str, ...](), 0)]
+    relay = FilterChain(TcpProxy((WeightedCluster(naming.inspection_cluster(listener.name)),)), naming.INSPECTION_STATS)
     if listener.is_transparent:
-        front, inspected, destinations = _split_calls(listener, logs_server_names)
-    proxy = TcpProxy((WeightedCluster(naming.inspection_cluster(listener.name)),))
-    relays = tuple(
-        FilterChain(proxy, naming.INSPECTION_STATS, addresses=addresses, port=port) for addresses, port in destinations
-    )
+        front, inspected, relays = _split_calls(listener, relay, logs_server_names)
+    else:
+        front, inspected, relays = (), listener.chains, (relay,)
     name = naming.inspecting_listener(listener.name)
     has_timeout = may_wait_for_silent_callers(listener) or bool(listener.upstream)
-    yield replace(listener, name=name, chains=inspected, finds_pods=False), Half("inspecting", (), has_timeout)
+    inspecting = replace(listener, name=name, chains=inspected, finds_pods=False, holds_calls=False)
+    yield inspecting, Half("inspecting", (), has_timeout)
     yield replace(listener, chains=front), Half("front", relays, has_timeout)
 
 
-def _split_calls(
-    listener: Listener, logs_server_names: bool
-) -> tuple[tuple[FilterChain, ...], tuple[FilterChain, ...], list[tuple[tuple[str, ...], int]]]:
-    """Return the chains of a transparent proxy's front and inspecting listener, and the destinations to relay.
+def _split_calls(listener: Listener, relay: FilterChain, logs_server_names: bool) -> tuple[_Chains, _Chains, _Chains]:
+    """Return the chains of a transparent proxy's front and inspecting listener, and a `relay` for each destination.
 
     Only calls whose server name is needed are relayed. The other chains of their ports are in both listeners, and so
     keep their connections when relays come and go.
     """
     named = [chain for chain in listener.chains if chain.server_names]
-    destinations = dict.fromkeys((chain.addresses, chain.port) for chain in named)
+    relays = [replace(relay, addresses=chain.addresses, port=chain.port, pods=chain.callee) for chain in named]
     if logs_server_names:
-        destinations[(), HTTPS_PORT] = None
+        relays.append(replace(relay, port=HTTPS_PORT))
     ports = {HTTPS_PORT, *(chain.port for chain in named)}
     services = {chain.addresses for chain in listener.chains if not chain.port and chain.addresses}
     routed = {chain.addresses for chain in named} & services
@@ -130,8 +128,8 @@ def _split_calls(
     def is_inspected(chain: FilterChain) -> bool:
         return chain.addresses in routed if chain.addresses in services else chain.port in ports
 
-    front = tuple(chain for chain in listener.chains if not chain.server_names)
-    return front, tuple(filter(is_inspected, listener.chains)), list(destinations)
+    front = tuple(chain for chain in listener.chains if not (chain.server_names or chain.callee))
+    return front, tuple(filter(is_inspected, listener.chains)), tuple(dict.fromkeys(relays))
 
 
 def _relay_cluster(listener: Listener) -> Cluster:

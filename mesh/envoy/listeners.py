@@ -19,7 +19,7 @@ from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
 from mesh import naming
-from mesh.envoy import detection, pod_addresses, pod_directory
+from mesh.envoy import detection, holding, pod_addresses, pod_directory
 from mesh.envoy.chain_matcher import cidr_range
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import CustomError, parse_message
@@ -85,6 +85,8 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         message.connection_balance_config.exact_balance.SetInParent()
     if naming.is_detection(listener.name):
         detection.make_internal(message, listener)
+    elif naming.find_callee_key(listener.name):
+        holding.make_internal(message)
     elif may_wait_for_silent_callers(listener):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
@@ -114,8 +116,10 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
         yield named_config(PROXY_PROTOCOL, header)
     if listener.redirected or listener.tls_ports:
         yield named_config(ORIGINAL_DST, original_dst_pb2.OriginalDst())
-    if listener.finds_pods:
-        yield from pod_directory.listener_filters()
+    if naming.find_callee_key(listener.name):
+        return
+    if listener.finds_pods or listener.holds_calls:
+        yield from pod_directory.listener_filters(listener.finds_pods, listener.holds_calls)
     inspected_ports = {chain.port for chain in listener.chains if chain.tls is None and _needs_client_hello(chain)}
     # Changing these filters closes all connections, so they read what a later chain is likely to need.
     if listener.reads_server_names:

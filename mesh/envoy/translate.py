@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh import naming
-from mesh.envoy import close_delay, inspection, pod_directory
+from mesh.envoy import close_delay, holding, inspection, pod_directory
 from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
 from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
@@ -361,6 +361,8 @@ def _encode_listener(
         admissions = (RELAY,) * len(half.relays) + admissions
     elif half is not None:
         inspection.make_inspecting(message, listener, half)
+    if listener.holds_calls:
+        listener, admissions = holding.add_holding_chain(message, listener), (RELAY, *admissions)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
     resource = _encode(listener.name, message, release)

@@ -26,6 +26,8 @@ NO_WASM = "no-wasm"
 """Follows a `+` in the version of an Envoy that was built without the `WASM_RUNTIME`, after its TLS library if any."""
 INTERNAL_LISTENERS = "internal-listeners"
 """Likewise, if its bootstrap configuration announces those, as lictor's does from 0.9 on."""
+FIRST_CALLS = "first-calls"
+"""Likewise, if it asks to load services when they are first dialed."""
 _LATEST: Release = (1 << 32, 0)
 
 
@@ -47,9 +49,14 @@ def has_internal_listeners(envoy_version: str) -> bool:
     return INTERNAL_LISTENERS in envoy_version.split("+")
 
 
+def wants_first_calls(envoy_version: str) -> bool:
+    """Return whether an Envoy has announced `FIRST_CALLS`."""
+    return FIRST_CALLS in envoy_version.split("+")
+
+
 def has_usual_tls_library(envoy_version: str) -> bool:
     """Return whether an Envoy's version names no TLS library."""
-    return all(variant in (NO_WASM, INTERNAL_LISTENERS) for variant in envoy_version.split("+")[1:])
+    return all(variant in (NO_WASM, INTERNAL_LISTENERS, FIRST_CALLS) for variant in envoy_version.split("+")[1:])
 
 
 def format_release(release: Release) -> str:

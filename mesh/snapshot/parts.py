@@ -368,7 +368,10 @@ class FilterChain(Part, frozen=True):
     needs_server_name: bool = False
     """Whether policies depend on the server name that callers request."""
     pods: str = ""
-    """In place of `addresses`, the cluster whose endpoints have them; its listener `finds_pods`."""
+    """In place of `addresses`, the cluster whose endpoints have them; its listener `finds_pods`.
+
+    In a listener that `holds_calls`, any name under which the tables of `mesh.envoy.pod_directory` have them.
+    """
     other_ports: tuple[int, ...] = ()
     """The ports at its addresses that it leaves to the default chain."""
     pod_ip_versions: tuple[int, ...] = ()
@@ -379,6 +382,8 @@ class FilterChain(Part, frozen=True):
     """Whether it leads to an internal listener in which plugins must see every request."""
     has_own_guards: bool = False
     """At one port of a Pod, whether an extension may refuse its calls that does not see those to unlisted ports."""
+    callee: str = ""
+    """In a listener that `holds_calls`: the name of its addresses in the tables, if it is only for inspection."""
 
 
 class Listener(Part, frozen=True):
@@ -424,6 +429,8 @@ class Listener(Part, frozen=True):
     """The original ports of all calls with TLS, if known. Chains without TLS then come and go without closing those."""
     host_name: str = ""
     """For the built-in proxy: if its host has an address with this name, that replaces `address`."""
+    holds_calls: bool = False
+    """Whether the chains of services are in listeners of their own; see `mesh.envoy.first_calls`."""
 
     @property
     def is_transparent(self) -> bool:

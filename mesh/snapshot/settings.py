@@ -35,7 +35,7 @@ PROXY_KEYS = (
     *("envoy_ready_bind_addr", "envoy_stats_tags", "envoy_stats_flush_interval", "envoy_stats_config_json"),
     *("envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json"),
     *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING, CONNECT_FROM_LOCALHOST, POD_ADDRESS),
-    STEERING,
+    *("envoy_short_stats_tags", "envoy_load_on_first_call", STEERING),
     *("envoy_gateway_bind_tagged_addresses", "envoy_gateway_bind_addresses", "envoy_gateway_no_default_bind"),
     *("envoy_mesh_gateway_bind_tagged_addresses", "envoy_mesh_gateway_bind_addresses"),
     *("mesh_gateway", "envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),

@@ -13,17 +13,21 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from mesh import telemetry_socket
-from mesh.envoy.bootstrap import consul_tags, traffic_sink
-from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, SOURCE_NAME, SOURCE_NAMESPACE, cluster_tags, upstream_tags
+from mesh.envoy.bootstrap import consul_tags, metric_tags, traffic_sink
 from mesh.envoy.bootstrap.token_filter import TokenChannel, compose_filters
 from mesh.envoy.log_format import admin_log, file_log
 from mesh.envoy.versions import CLOSE_DELAY, CONNECTION_MONITOR, INTERNAL_RESETS, RECONNECT_BACKOFF, Release
 from mesh.naming import AGENT_CLUSTER
+from model.go.booleans import parse_boolean
 from model.go.template import Dialect, TemplateError, format_scalar, render_template
 from model.namespaces import DEFAULT_PARTITION, Stored, spelled
 
 TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
 """A Go template that replaces the whole configuration."""
+SHORT_TAGS_SETTING = "envoy_short_stats_tags"
+"""Leaves metrics only the tags in `metric_tags.SHORT_SET`."""
+FIRST_CALLS_SETTING = "envoy_load_on_first_call"
+"""Makes a transparent proxy load each service when it is first dialed; see `mesh.envoy.first_calls`."""
 _TYPE = "type.googleapis.com/envoy."
 WHOLE_HOST = "whole_host"
 """The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
@@ -35,6 +39,8 @@ SIDECAR_FOR = "sidecar_for"
 """The key in `node.metadata` with the ID of a sidecar's service, by which commands find its Envoy."""
 HAS_INTERNAL_LISTENERS = "lictor_internal_listeners"
 """The key in `node.metadata` of an Envoy whose listeners may be split; see `mesh.envoy.inspection`."""
+LOADS_ON_FIRST_CALL = "lictor_load_on_first_call"
+"""The key in `node.metadata` of an Envoy that was started with `FIRST_CALLS_SETTING`."""
 ADMIN_PORT, METRICS_LISTENER = "lictor_admin_port", "lictor_metrics"
 """The keys in `node.metadata` by which an agent finds the metrics; see `agent.proxies.monitoring.envoy_metrics`."""
 KEEPALIVE = {"interval": "13s", "interval_jitter": {"value": 15}, "timeout": "12s"}
@@ -270,6 +276,8 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         metadata |= _announce_metrics(bootstrap)
     if bootstrap.whole_host:
         metadata[WHOLE_HOST] = "true"
+    elif _parse_flag(settings, FIRST_CALLS_SETTING):
+        metadata[LOADS_ON_FIRST_CALL] = "true"
     if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:
         if not bootstrap.admin.port:
             raise BootstrapError("-admin-bind: this proxy needs a fixed port, so that the agent can protect it")
@@ -570,14 +578,16 @@ def _stats_tags(options: Bootstrap) -> list[dict[str, str]]:
 
 
 def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
-    owner = OWNER if options.whole_host else ""
-    tags = consul_tags.cluster_tags if options.for_others and not owner else partial(cluster_tags, owner)
+    owner = metric_tags.OWNER if options.whole_host else ""
+    tags = consul_tags.cluster_tags if options.for_others and not owner else partial(metric_tags.cluster_tags, owner)
     legacy_tags = tags() if options.old_tags else {}
     expressions = {
         **{f"consul.destination.{name}": regex for name, regex in tags("(?:passthrough~)?").items()},
-        **{f"consul.upstream.{name}": regex for name, regex in upstream_tags(owner).items()},
+        **{f"consul.upstream.{name}": regex for name, regex in metric_tags.upstream_tags(owner).items()},
         **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
     }
+    if _parse_flag(options.settings, SHORT_TAGS_SETTING):
+        expressions = {name: expressions[name] for name in metric_tags.SHORT_SET}
     source = {
         "service": options.source or options.service,
         "namespace": spelled(options.namespace),
@@ -586,17 +596,30 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
     fixed = {f"consul.source.{name}": value for name, value in (*source.items(), ("datacenter", options.datacenter))}
     if options.whole_host:
         del fixed["consul.source.service"]
-        expressions["consul.source.service"] = SOURCE_NAME if options.hosts_namespaces else SOURCE
+        expressions["consul.source.service"] = (
+            metric_tags.SOURCE_NAME if options.hosts_namespaces else metric_tags.SOURCE
+        )
         if options.hosts_namespaces:
             del fixed["consul.source.namespace"]
-            expressions["consul.source.namespace"] = SOURCE_NAMESPACE
+            expressions["consul.source.namespace"] = metric_tags.SOURCE_NAMESPACE
     else:
         fixed = {"local_cluster": options.service, **fixed}
-    regex_tags = [{"regex": regex, "tag_name": name} for name, regex in expressions.items()]
+    regex_tags = []
+    for name, expression in expressions.items():
+        variants = [expression] if options.for_others else metric_tags.split_by_first_word(expression)
+        regex_tags += [{"regex": regex, "tag_name": name} for regex in variants]
     return regex_tags + [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
 
 
-# JSON in settings
+# Values of settings
+
+
+def _parse_flag(settings: Mapping[str, Any], key: str) -> bool:
+    text = str(settings.get(key) or False)
+    value = parse_boolean(text)
+    if value is None:
+        raise BootstrapError(f"{key}: must be true or false, not {text!r}")
+    return value
 
 
 def _parse_objects(settings: Mapping[str, Any], key: str) -> list[dict[str, Any]]:

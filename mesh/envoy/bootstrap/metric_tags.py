@@ -10,6 +10,8 @@ at each character after which it could go on in two ways. So they spell out know
 rarely there (`??`), and read no further than their tag needs.
 """
 
+import re
+
 from mesh.naming import LABEL_PREFIX_PATTERN, NAMESPACE_PATTERN
 
 OWNER = "[^.~]+~"
@@ -20,6 +22,15 @@ SOURCE_NAME = rf"^(?:cluster|tcp|http)\.((?:{LABEL_PREFIX_PATTERN.format('[^/.~]
 SOURCE_NAMESPACE = rf"^(?:cluster|tcp|http)\.({LABEL_PREFIX_PATTERN.format('([^/.~]+)')})[^.~]+~"
 """The parts of that label; it has no namespace in `default`."""
 
+SHORT_SET = (
+    "consul.destination.service",
+    "consul.destination.namespace",
+    "consul.destination.full_target",
+    "consul.upstream.service",
+)
+"""The tags that give all metrics their usual names, and have the labels that lictor's UI and dashboard read."""
+
+_FIRST_WORDS = re.compile(r"\^\(\?:([a-z|]+)\)(.*)")
 _VARIANT = "(?:[^.]+~)??"
 _SUBSET = r"(?:[^.~]+\.)??"
 _SERVICE = "[^.~]+"
@@ -52,9 +63,7 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
 def upstream_tags(owner: str = "") -> dict[str, str]:
     """Like `cluster_tags`, for upstream listeners.
 
-    Their metrics are `http.upstream.SERVICE.NAMESPACE.default.DATACENTER.METRIC`. They have to be searched in all
-    metrics: Envoy sorts expressions by a first word, and here there are two. An expression for each word would be
-    quicker, but Envoy would then print the labels in another order than with Consul.
+    Their metrics are `http.upstream.SERVICE.NAMESPACE.default.DATACENTER.METRIC`.
     """
     start, part = rf"^(?:tcp|http)\.{owner}upstream", _PART
     return {
@@ -64,3 +73,14 @@ def upstream_tags(owner: str = "") -> dict[str, str]:
         "namespace": rf"{start}(?:_peered)?\.({part}(?:\.({part}))?(?:\.{part})?\.{part}\.)",
         "partition": rf"{start}\.({part}(?:\.{part})?(?:\.({part}))?\.{part}\.)",
     }
+
+
+def split_by_first_word(expression: str) -> list[str]:
+    """Return an expression for each word that one may begin with, as `^(?:tcp|http)` does.
+
+    Envoy searches an expression with a single first word only in the metrics that have it, and any other in all.
+    """
+    match = _FIRST_WORDS.fullmatch(expression)
+    if match is None:
+        return [expression]
+    return [f"^{word}{match[2]}" for word in match[1].split("|")]

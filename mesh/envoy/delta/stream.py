@@ -150,6 +150,12 @@ class DeltaStream:
         return listeners.is_known and not has_removals and not any(self._revocations.values())
 
     @property
+    def has_sent_listeners(self) -> bool:
+        """Whether Envoy has answered for its listeners, and was sent their routes, which new clusters would delay."""
+        listeners, routes = self._subscriptions[LISTENER], self._subscriptions[ROUTES]
+        return not (listeners.outdated or listeners.pending_nonce or routes.outdated)
+
+    @property
     def has_waiting_denial(self) -> bool:
         """Whether a change that takes a right away waits for others: call `hurry_denials` if that lasts."""
         return any(revocations and revocations.list_waiting() for revocations in self._revocations.values())

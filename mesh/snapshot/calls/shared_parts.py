@@ -12,7 +12,7 @@ import msgspec
 
 from mesh.requests import Part
 from mesh.snapshot.dependencies import AllowedUpstreams, Dependency
-from mesh.snapshot.parts import Cluster, Endpoint, Listener, NameServer, RouteTable, Snapshot, TrustBundle
+from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, NameServer, RouteTable, Snapshot, TrustBundle
 from model.structs.catalog import ServiceRef, Upstream
 from model.structs.workload_policy import PolicyEgress
 
@@ -73,6 +73,15 @@ class Summary(NamedTuple):
     """The clusters whose endpoints each proxy chooses itself."""
 
 
+class CalledService(Part, frozen=True):
+    """The chains for one service, and the names of all that they lead to. `name` is unique, also among peers."""
+
+    name: str
+    chains: tuple[FilterChain, ...]
+    clusters: tuple[str, ...]
+    routes: tuple[str, ...]
+
+
 class Outline(msgspec.Struct, frozen=True, eq=False, weakref=True):
     """The shared parts without their endpoints. It stays the same object while only those change."""
 
@@ -80,6 +89,13 @@ class Outline(msgspec.Struct, frozen=True, eq=False, weakref=True):
     routes: Mapping[str, RouteTable] = {}
     clusters: Mapping[str, Cluster] = {}
     name_servers: tuple[NameServer, ...] = ()
+    services: tuple[CalledService, ...] = ()
+    """Which of those parts belong to which service."""
+    declared: tuple[CalledService, ...] = ()
+    """The services that an upstream or an `Egress` names."""
+    general_clusters: tuple[str, ...] = ()
+    general_routes: tuple[str, ...] = ()
+    """The names of the parts for all other destinations."""
 
 
 class Calls(msgspec.Struct, frozen=True, eq=False):

@@ -15,7 +15,7 @@ from mesh.snapshot.calls.callers import IsAmong, OwnNamespace
 from mesh.snapshot.calls.claims import Claim, VirtualService, assign_addresses, find_claim
 from mesh.snapshot.calls.finish import finish_calls
 from mesh.snapshot.calls.sections import Section, compose_section
-from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Outline, SharedCalls, Summary
+from mesh.snapshot.calls.shared_parts import CalledService, CallerProfile, Calls, Outline, SharedCalls, Summary
 from mesh.snapshot.dependencies import Dependency, EnabledFeatures, Endpoints, ImportedServices, Instances
 from mesh.snapshot.draft import Draft, Registration, Results, destination_of
 from mesh.snapshot.egress.chains import EgressChains, passthrough_chain
@@ -47,7 +47,7 @@ class CallsComposition(NamedTuple):
     rivals: Mapping[VirtualService, Instances] = {}
     """The instances of the services whose addresses others claim, too, after `assign_addresses`."""
     contested: tuple[str, ...] = ()
-    sections: Mapping[VirtualService, Section[Chains]] = {}
+    sections: Mapping[VirtualService, Section[CalledService]] = {}
 
 
 def compose_calls(
@@ -104,7 +104,7 @@ class _CallsComposer:
         )
         services = {service: claim.value.uncontested for service, claim in claims.items()} | rivals
         sections = {service: self._compose_chains(service, instances) for service, instances in services.items()}
-        chains = tuple(concatenate.from_iterable(section.value for section in sections.values()))
+        chains = tuple(concatenate.from_iterable(section.value.chains for section in sections.values()))
         listeners = self._compose_listeners(scope, chains, contested, {item.default_port for item in services.values()})
         name_servers = self._list_name_servers(services)
 
@@ -117,7 +117,16 @@ class _CallsComposer:
         elif draft.missing or any(part.is_missing for part in parts):
             calls = None
         else:
-            calls = self._assemble(parts, listeners, name_servers)
+            declared = (service for service in sections if self._is_declared(service, scope))
+            outline = Outline(
+                listeners,
+                name_servers=name_servers,
+                services=tuple(section.value for section in sections.values()),
+                declared=tuple(sections[service].value for service in declared),
+                general_clusters=tuple(draft.clusters),
+                general_routes=tuple(draft.routes),
+            )
+            calls = self._assemble(parts, outline)
         calls = calls and _keep_unchanged(calls, self._earlier.calls)
         return CallsComposition(calls, dependencies, draft.dependencies, claims, counts, rivals, contested, sections)
 
@@ -173,6 +182,9 @@ class _CallsComposer:
         )
         return sorted({*local, *filter(self._peer_allows_calls, imported), *self._named})
 
+    def _is_declared(self, service: VirtualService, scope: EgressFilter) -> bool:
+        return service in self._named or scope.names_service(service.namespace, service.service)
+
     def _peer_allows_calls(self, service: VirtualService) -> bool:
         """Return whether a peer allows calls to one of its services, as far as it reports that."""
         draft = self._draft
@@ -186,15 +198,15 @@ class _CallsComposer:
         key, earlier = (find_claim, self._profile, service, is_named), self._earlier.claims.get(service)
         return compose_section(self._draft, key, earlier, find_claim, service, is_named)
 
-    def _compose_chains(self, service: VirtualService, instances: Instances) -> Section[Chains]:
+    def _compose_chains(self, service: VirtualService, instances: Instances) -> Section[CalledService]:
         upstream = self._explicit.get(service) or replace(
             self._defaults,
             destination_name=service.service,
             destination_namespace=service.namespace,
             destination_peer=service.peer,
         )
-        key, earlier = (_finished_chains, self._profile, service), self._earlier.sections.get(service)
-        return compose_section(self._draft, key, earlier, _finished_chains, self._profile, upstream, instances)
+        key, earlier = (_compose_service, self._profile, service), self._earlier.sections.get(service)
+        return compose_section(self._draft, key, earlier, _compose_service, self._profile, upstream, instances)
 
     def _compose_listeners(
         self, scope: EgressFilter, mesh_chains: Chains, contested: tuple[str, ...], default_ports: Set[int]
@@ -248,10 +260,8 @@ class _CallsComposer:
         }
         return tuple(list_name_servers(addresses, draft.datacenter, recursors))
 
-    def _assemble(
-        self, sections: list[Section[Any]], listeners: tuple[Listener, ...], name_servers: tuple[NameServer, ...]
-    ) -> Calls:
-        """Merge all parts. Of clusters with the same name, the first wins."""
+    def _assemble(self, sections: list[Section[Any]], outline: Outline) -> Calls:
+        """Merge all parts into an outline that still lacks them. Of clusters with the same name, the first wins."""
         parts: list[Section[Any] | Draft] = [*sections, self._draft]
         clusters, routes, first_clusters = dict[str, Cluster](), dict[str, RouteTable](), dict[str, str]()
         for part in parts:
@@ -266,12 +276,14 @@ class _CallsComposer:
             by_node=tuple(cluster for cluster in clusters.values() if cluster.by_node is not None),
         )
         endpoints = _merge_endpoints(part.endpoints for part in parts)
-        return Calls(summary, Outline(listeners, routes, clusters, name_servers), endpoints)
+        return Calls(summary, replace(outline, routes=routes, clusters=clusters), endpoints)
 
 
-def _finished_chains(draft: Draft, profile: CallerProfile, upstream: Upstream, instances: Instances) -> Chains:
+def _compose_service(draft: Draft, profile: CallerProfile, upstream: Upstream, instances: Instances) -> CalledService:
     chains = compose_address_chains(draft, profile.trust_domain, upstream, instances)
-    return _finish_listener(draft, tuple(chains)).chains
+    listener, service = _finish_listener(draft, tuple(chains)), _virtual_service(upstream)
+    name = naming.upstream_label(naming.service_label(service.service, service.namespace), False, "", service.peer, "")
+    return CalledService(name, listener.chains, tuple(draft.clusters), tuple(draft.routes))
 
 
 def _finish_listener(draft: Draft, chains: Chains, default: FilterChain | None = None) -> Listener:

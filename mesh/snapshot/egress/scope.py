@@ -27,6 +27,10 @@ class _Patterns:
     def match(self, namespace: str, name: str) -> bool:
         return not self._names or (self._has(False, namespace, name) and not self._has(True, namespace, name))
 
+    def names(self, namespace: str, name: str) -> bool:
+        """Return whether a pattern has a name without any wildcard for it."""
+        return bool(self._names) and any(name in self._names.get((False, x), ()) for x in (namespace, "*", "."))
+
     def _has(self, excludes: bool, namespace: str, name: str) -> bool:
         for item in (namespace, "*", "."):
             names = self._names.get((excludes, item))
@@ -78,6 +82,10 @@ class EgressFilter:
     def includes_service(self, namespace: Stored, name: str) -> bool:
         """Return whether the proxy is configured for a service."""
         return self._services.match(spelled(namespace), name)
+
+    def names_service(self, namespace: Stored, name: str) -> bool:
+        """Return whether one of the included services is listed by its name."""
+        return self._services.names(spelled(namespace), name)
 
     def includes_host(self, namespace: str, host: str) -> bool:
         """Return whether the proxy is configured for a host name that a Kubernetes namespace defines."""
