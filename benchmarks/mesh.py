@@ -1,90 +1,38 @@
 """Thousands of transparent sidecars on three servers with ACLs: what their start, a change and a lost server cost.
 
 This process simulates the Envoys. A few real ones, the sidecars of one more service, carry calls to each other all the
-time. `python -m benchmarks.mesh` takes other sizes and mixes.
+time. Each size runs in both forms: with all services in every Envoy, and with those that it has dialed. As root, real
+Envoys in each form also dial virtual addresses. `python -m benchmarks.mesh` takes other sizes and mixes.
 """
 
 import argparse
 import asyncio
-import json
+import contextlib
+import os
 import re
 import signal
 import statistics
 import sys
 import time
-from collections import Counter
 from collections.abc import AsyncIterator, Collection
 
-import aiohttp
 import uvloop
 
 from agent.proxies.envoy_binary import find_envoy
 from benchmarks.http import counterpart
-from benchmarks.sidecars import Processes, answers
-from benchmarks.support.clusters import eventually, request
+from benchmarks.sidecars import Processes
 from benchmarks.support.large_mesh import Cost, LargeMesh, Mix, large_mesh
-from benchmarks.support.measure import Figure, precise_cpu_seconds, print_table, resident_bytes
+from benchmarks.support.measure import Figure, print_table, resident_bytes
+from benchmarks.support.real_envoys import RealEnvoys, redirect_virtual_addresses
 from benchmarks.support.simulated_envoys import until_all
 from eventloop.open_files import raise_file_limit
-from mesh.envoy.bootstrap.config import Address, compose_bootstrap
-from tests.support.process import free_ports
+from tests.support.netns import ports_of_its_own
 
-PHASES = ("instance", "service", "route", "rollout", "failover")
+PHASES = ("forms", "instance", "service", "route", "rollout", "failover")
 RATE = 5
 """Instances that a rollout replaces in a second."""
 SMALL, FULL = ((10, 20), (20, 40), (40, 80)), ((250, 500), (500, 1000), (1000, 2000))
 """Services and proxies."""
-
-
-class _RealEnvoys:
-    """Real Envoys, and the calls through their upstream listeners."""
-
-    def __init__(self, mesh: LargeMesh, processes: Processes) -> None:
-        self._mesh, self._processes = mesh, processes
-        self.pids: list[int] = []
-        self._ports: list[tuple[int, int]] = []
-        self.calls: Counter[bool] = Counter()
-        """By their success."""
-
-    async def start(self, count: int, app: int) -> None:
-        """Start them as the sidecars of a new service, whose program is at the port `app`."""
-        mesh, service = self._mesh, self._mesh.services
-        mesh.services += 1
-        await mesh.define(service)
-        for _ in range(count):
-            instance, (public, upstream, outbound, admin) = mesh.compose(service), free_ports(4)
-            proxy = instance[1]["Service"]
-            target = {f"Destination{key}": value for key, value in mesh.name(service).items()}
-            proxy["Port"] = public
-            proxy["Proxy"] |= {"LocalServicePort": app, "Upstreams": [{**target, "LocalBindPort": upstream}]}
-            proxy["Proxy"]["TransparentProxy"] = {"OutboundListenerPort": outbound}
-            await mesh.register(instance)
-            options = (await mesh.log_in(instance))._replace(admin=Address("127.0.0.1", admin))
-            words = ("--config-yaml", json.dumps(compose_bootstrap(options)), "--disable-hot-restart")
-            self.pids.append(self._processes.spawn(str(find_envoy()), *words, "--concurrency", "1"))
-            self._ports.append((upstream, admin))
-        if mesh.mix.intentions:
-            sources = [{**mesh.name(service), "Action": "allow"}]
-            await mesh.put("config", {"Kind": "service-intentions", **mesh.name(service), "Sources": sources})
-        for port, _ in self._ports:
-            eventually(lambda: all(answers(port) for _ in range(2 * count)), "the real Envoys", 600)  # noqa: B023
-        mesh.tasks += (asyncio.create_task(self._call(port)) for port, _ in self._ports)
-
-    async def _call(self, port: int) -> None:
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=30)) as http:
-            while True:
-                try:
-                    async with http.get(f"http://127.0.0.1:{port}/100") as response:
-                        self.calls[len(await response.read()) == 100 and response.status == 200] += 1
-                except (aiohttp.ClientError, TimeoutError):
-                    self.calls[False] += 1
-                await asyncio.sleep(0.05)
-
-    def find_server(self) -> int:
-        """Return the server that configures the first of them."""
-        clusters = request(self._ports[0][1], "GET", "/clusters")[1].decode()
-        port = re.findall(r"local_agent::[\d.]+:(\d+)::rq_active::[1-9]", clusters)[0]
-        return self._mesh.cluster.grpc.index(int(port))
 
 
 def _describe(name: str, costs: list[Cost], cpu_goal: str = "", time_goal: str = "") -> list[Figure]:
@@ -162,7 +110,9 @@ async def measure(
 ) -> AsyncIterator[list[Figure]]:
     """Yield the figures of each phase. `seconds` is the length of the rollout; with `pause`, each waits for Enter."""
     raise_file_limit()
-    with counterpart("bare") as (_, app), Processes() as processes:
+    has_forms = "forms" in phases and real > 0 and os.geteuid() == 0 and find_envoy() is not None
+    network = ports_of_its_own() if has_forms else contextlib.nullcontext()
+    with network, counterpart("bare") as (_, app), Processes() as processes:
         async with large_mesh(mix) as mesh:
 
             async def announce(phase: str) -> None:
@@ -172,13 +122,12 @@ async def measure(
 
             empty, envoys, costs = (
                 sum(map(resident_bytes, mesh.cluster.pids)),
-                _RealEnvoys(mesh, processes),
+                RealEnvoys(mesh, processes, app),
                 list[Cost](),
             )
             await mesh.fill()
             if real and find_envoy():
-                await envoys.start(real, app)
-                yield [Figure("a real Envoy: CPU of its start", precise_cpu_seconds(envoys.pids[-1]), "s")]
+                await envoys.start_calling(real)
             await announce("start")
             own = time.process_time()
             async with mesh.measuring(costs, quiet=1):
@@ -197,27 +146,31 @@ async def measure(
                 yield await _roll_out(mesh, seconds)
             memory = sum(map(resident_bytes, mesh.cluster.pids)) - empty
             yield [Figure("memory beyond that of the empty servers", memory / 1e6, "MB", goal="1,000")]
+            if has_forms:
+                await announce("forms")
+                redirect_virtual_addresses()
+                yield await envoys.compare_forms(seconds)
             if "failover" in phases:
                 await announce("failover")
-                yield await _kill_server(mesh, envoys.find_server() if envoys.pids else mesh.cluster.leader(), seconds)
-            if envoys.pids:
+                yield await _kill_server(
+                    mesh, envoys.find_server() if envoys.calling else mesh.cluster.leader(), seconds
+                )
+            if envoys.calling:
                 yield [
-                    Figure("a real Envoy: memory", resident_bytes(envoys.pids[-1]) / 1e6, "MB"),
-                    Figure(
-                        "real Envoys: failed calls", envoys.calls[False], "", envoys.calls.total(), "in all", "none"
-                    ),
+                    Figure("real Envoys: failed calls", envoys.calls[False], "", envoys.calls.total(), "in all", "none")
                 ]
             await announce("the end")
 
 
 async def run(full: bool) -> list[Figure]:
     """Measure three sizes; with `full` up to 1,000 services and 2,000 sidecars."""
-    return [
-        figure._replace(name=f"{services:,} x {proxies:,}: {figure.name}")
-        for services, proxies in (FULL if full else SMALL)
-        async for figures in measure(Mix(services, proxies), rounds=5 if full else 1, seconds=30 if full else 3)
-        for figure in figures
-    ]
+    figures = list[Figure]()
+    for services, proxies in FULL if full else SMALL:
+        for form, first_calls in (("all", False), ("first call", True)):
+            mix, phases = Mix(services, proxies, first_calls=first_calls), PHASES if first_calls else PHASES[1:]
+            async for rows in measure(mix, phases, rounds=5 if full else 1, seconds=30 if full else 3):
+                figures += (row._replace(name=f"{services:,} x {proxies:,}, {form}: {row.name}") for row in rows)
+    return figures
 
 
 def main() -> None:
@@ -231,6 +184,8 @@ def main() -> None:
     add("--namespaces", type=int, default=1, help="mirrored Kubernetes namespaces")
     add("--intentions", type=int, default=0, help="exact ones for each identity, instead of a wildcard")
     add("--no-traffic", dest="traffic", action="store_false", help="the Envoys do not count traffic")
+    add("--first-calls", action="store_true", help="the Envoys load a service when it is first dialed")
+    add("--called", type=int, default=Mix().called, help="the services that each of those dials")
     add("--phases", nargs="*", choices=PHASES, default=PHASES, help="those after the start")
     add("--real", type=int, default=2, help="real Envoys")
     add("--rounds", type=int, default=3, help="of each single change")

@@ -20,8 +20,18 @@ from kubernetes_controller.pods.access_control import discovery_rules
 from kubernetes_controller.pods.annotations import PodSettings
 from kubernetes_controller.services.memberships import Membership, PodPort
 from kubernetes_controller.services.registrations import pod_registrations
-from mesh.envoy.bootstrap.config import DEFAULT_ADMIN, Address, Bootstrap, compose_bootstrap
-from mesh.envoy.resource import ENDPOINTS, ROUTES
+from mesh import naming
+from mesh.envoy.bootstrap.config import (
+    DEFAULT_ADMIN,
+    FIRST_CALLS_SETTING,
+    SHORT_TAGS_SETTING,
+    Address,
+    Bootstrap,
+    compose_bootstrap,
+)
+from mesh.envoy.first_calls import address_callee
+from mesh.envoy.pod_directory import service_key
+from mesh.envoy.resource import ENDPOINTS, FILTER, LISTENER, ROUTES
 from mesh.services.labels import DEFAULTS, POD_UID, pod_key
 
 ROOT = "00000000-0000-0000-0000-00000000bbbb"
@@ -44,6 +54,15 @@ class Mix(NamedTuple):
     intentions: int = 0
     """The number of services that each may call; 0 means all, by a wildcard."""
     traffic: bool = True
+    first_calls: bool = False
+    """Whether the Envoys load a service when it is first dialed."""
+    called: int = 10
+    """The number of services that each of those dials."""
+
+    @property
+    def settings(self) -> dict[str, bool]:
+        """The bootstrap settings of the Envoys."""
+        return {SHORT_TAGS_SETTING: True, FIRST_CALLS_SETTING: self.first_calls}
 
 
 class Cost(NamedTuple):
@@ -106,9 +125,24 @@ class LargeMesh:
     def _list_callers(self, service: int) -> set[int]:
         return {(service - number) % self.mix.services for number in range(self.mix.intentions)}
 
-    def _list_audience(self, service: int) -> list[SimulatedEnvoy]:
+    def _list_allowed(self, service: int) -> list[SimulatedEnvoy]:
         callers = () if self.mix.pods else self._list_callers(service)  # Such Pods also get what they may not call.
         return [envoy for envoy, own in self.envoys.items() if not callers or own in callers]
+
+    def _list_audience(self, service: int) -> list[SimulatedEnvoy]:
+        """Return the Envoys that have a service."""
+        if not self.mix.first_calls:
+            return self._list_allowed(service)
+        gate = naming.callee_name(self._find_key(service))
+        return [envoy for envoy in self.envoys if gate in envoy.dialed]
+
+    def _find_key(self, service: int) -> str:
+        return service_key(address_callee(naming.service_label(self.name(service)["Name"], self._namespace(service))))
+
+    async def find_virtual_address(self, service: int) -> str:
+        """Return that of a service with a sidecar."""
+        rows = await self.request("GET", f"catalog/connect/{self.name(service)['Name']}?ns={self._namespace(service)}")
+        return str(rows[0]["ServiceTaggedAddresses"]["consul-virtual"]["Address"])
 
     async def fill(self) -> None:
         """Create the services with their instances, and the Envoys with their tokens."""
@@ -177,6 +211,7 @@ class LargeMesh:
         options = Bootstrap(proxy["ID"], name, "dc1", first, DEFAULT_ADMIN, token=token["SecretID"], release=(1, 40))
         return options._replace(
             more_agents=tuple(others),
+            settings=self.mix.settings,
             node=instance[1]["Node"],
             namespace=namespace,
             pod=pod_key(uid, proxy["Port"]) if uid else "",
@@ -188,7 +223,14 @@ class LargeMesh:
         for number, envoy in enumerate(self.envoys):
             self.tasks.append(self._group.create_task(envoy.run(self.cluster.grpc, number)))
         count = min(self.mix.intentions or self.mix.services, self.mix.services)
-        await until_all(self.envoys, lambda envoy: envoy.is_ready and len(envoy.resources[ENDPOINTS]) >= count)
+        if not self.mix.first_calls:
+            await until_all(self.envoys, lambda envoy: envoy.is_ready and len(envoy.resources[ENDPOINTS]) >= count)
+            return
+        for envoy, own in self.envoys.items():
+            await until_all([envoy], lambda envoy: envoy.is_ready)
+            for step in range(min(count, self.mix.called)):
+                envoy.dial(naming.callee_name(self._find_key((own + step) % self.mix.services)))
+        await until_all(self.envoys, lambda x: x.is_ready and all(name in x.resources[LISTENER] for name in x.dialed))
 
     async def add(self, service: int) -> Registrations:
         """Add an instance, and wait until its callers have it."""
@@ -214,6 +256,9 @@ class LargeMesh:
         self.services += 1
         await self.define(self.services - 1)
         await self.add(self.services - 1)
+        if self.mix.first_calls:
+            key, names = self._find_key(self.services - 1), list[str]()
+            await until_all(self._list_allowed(self.services - 1), lambda envoy: _contains(envoy, FILTER, key, names))
 
     async def route(self, service: int) -> None:
         """Give an HTTP service another route, and wait until its callers have it."""

@@ -25,6 +25,7 @@ from h2.connection import H2Connection
 
 from agent.proxies.xds_server import METHOD
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET
+from mesh.envoy.versions import WASM_RUNTIME
 
 importlib.import_module("mesh.envoy.translate")  # Loads the types that resources contain.
 # Reuse the memory of large messages (M_TRIM_THRESHOLD, M_MMAP_THRESHOLD): page faults would double their cost.
@@ -37,7 +38,9 @@ _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW_UPDATE = 0, 1, 3, 4,
 _HEADER = struct.Struct("!IBI")
 """Of a frame: length and type, flags, stream."""
 _EXTENSION = {"name": "envoy.filters.http.extension", "category": "envoy.filters.http", "type_urls": ["x" * 64]}
-_EXTENSIONS = DeltaDiscoveryRequest(node={"extensions": [_EXTENSION] * 516}).SerializeToString()
+_EXTENSIONS = DeltaDiscoveryRequest(
+    node={"extensions": [*[_EXTENSION] * 515, {"name": WASM_RUNTIME}]}
+).SerializeToString()
 """Envoy's node lists its extensions, in 61 kB."""
 References = frozenset[tuple[str, str]]
 """Types and names of resources."""
@@ -60,7 +63,7 @@ _Response = _define_response()
 
 
 class ParsedResource(NamedTuple):
-    """A resource; only endpoints and routes keep their `body`."""
+    """A resource; only endpoints, routes and filters keep their `body`."""
 
     name: str
     version: str
@@ -76,7 +79,7 @@ _references: dict[int, References] = {}
 def _parse(kind: str, encoded: bytes) -> ParsedResource:
     message = ResourceMessage.FromString(encoded)
     references = _find_references(message.resource.DESCRIPTOR, message.resource.SerializeToString())
-    body = message.resource.value if kind in (ENDPOINTS, ROUTES) else b""
+    body = message.resource.value if kind in (ENDPOINTS, ROUTES, FILTER) else b""
     resource = _resources[hash(encoded)] = ParsedResource(message.name, message.version, references, body)
     return resource
 
@@ -235,11 +238,18 @@ class SimulatedEnvoy:
         self._missing: set[tuple[str, str]] = set()
         self._cluster_acks: list[bytes] = []
         self._wants_listeners = self._is_served = False
+        self.dialed: list[str] = []
+        """The clusters that it has requested by name."""
 
     @property
     def is_ready(self) -> bool:
         """Whether it has listeners and all that they need, and a response from its present agent."""
         return self._is_served and LISTENER in self._needs and not self._missing
+
+    def dial(self, gate: str) -> None:
+        """Request a cluster by name, as for the first call to a service."""
+        self.dialed.append(gate)
+        self._send([_request(CLUSTER, resource_names_subscribe=[gate])])
 
     async def run(self, ports: Sequence[int], number: int) -> None:
         """Stay connected to one of some agents until cancelled. `number` chooses the first, and the source address."""
@@ -261,6 +271,8 @@ class SimulatedEnvoy:
         self._cluster_acks.clear()
         for kind, resources in self.resources.items():
             names = [name for of, name in self._subscriptions if of == kind]
+            if kind == CLUSTER and self.dialed:
+                names = ["*", *self.dialed]
             if names or kind == CLUSTER or (kind == LISTENER and self._wants_listeners):
                 versions = {name: resource.version for name, resource in resources.items()}
                 request = _request(kind, resource_names_subscribe=names, initial_resource_versions=versions)

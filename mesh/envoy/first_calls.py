@@ -36,6 +36,11 @@ def is_used(envoy_version: str) -> bool:
     return wants_first_calls(envoy_version) and inspection.is_used(envoy_version)
 
 
+def address_callee(service: str) -> str:
+    """Return the name in the tables for the addresses of a `CalledService`; its Pods have that of their cluster."""
+    return f"service {service}"
+
+
 class _Callee(NamedTuple):
     """The chains of a callee, and the names of what they lead to. `name` and `addresses` are those in the tables."""
 
@@ -62,7 +67,7 @@ def _divide_service(service: CalledService) -> _Service:
         addresses = tuple(dict.fromkeys(address for chain in others for address in chain.addresses))
         clusters = tuple(name for name in service.clusters if all(name != chain.pods for chain in pods))
         chains = tuple(chain for chain in others if not chain.server_names)
-        callees.append(_Callee(f"service {service.name}", addresses, chains, clusters, service.routes))
+        callees.append(_Callee(address_callee(service.name), addresses, chains, clusters, service.routes))
     routed = {chain.addresses for chain in others if chain.server_names}
     inspected = tuple(replace(chain, callee=callees[-1].name) for chain in others if chain.addresses in routed)
     return _Service({service_key(callee.name): callee for callee in callees}, inspected)
