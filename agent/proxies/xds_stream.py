@@ -366,7 +366,7 @@ class DeltaXdsStream:
                     "Envoy rejected its configuration: proxy=%s type=%s error=%s", self._label, request.kind, reason
                 )
             self.problems = problems
-        if not self.delta.is_settled or self._callees.is_waiting:
+        if not self.delta.is_settled or self._callees.needs_round:
             self._xds_server.schedule(self)
         else:
             self._stop_awaiting_ack()
@@ -413,7 +413,7 @@ class DeltaXdsStream:
             return
         except Exception:
             log.exception("cannot create the resources of a proxy: proxy=%s", self._label)
-        if self._may_begin_round():  # The last one has had nothing for Envoy to answer.
+        if self._may_begin_round():  # Envoy may have nothing left to answer.
             self._xds_server.schedule(self)
         self._stop_awaiting_ack()
         if self.delta.is_waiting:
@@ -424,8 +424,8 @@ class DeltaXdsStream:
             self._retry_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._retry)
 
     def _may_begin_round(self) -> bool:
-        """Return whether Envoy has dialed further services, and has got the earlier ones."""
-        return self._callees.is_waiting and self._version > 0 and self.delta.has_sent_listeners
+        """Return whether Envoy waits for services that it has dialed, and has got those of the last round."""
+        return self._callees.needs_round and self._version > 0 and self.delta.has_sent_listeners
 
     def _update_target(self) -> bool:
         """Set the resources that Envoy is to have; returns whether they are known. Raises RpcError."""

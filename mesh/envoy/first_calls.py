@@ -8,7 +8,7 @@ listener finds the key of the callee in tables of addresses, and holds the conne
 
 import functools
 import re
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -92,8 +92,10 @@ class Division:
         self._tables: tuple[object, Mapping[str, Resource]] = None, self._service_tables
         """The last endpoints, and the tables for them."""
 
-    def __contains__(self, key: str) -> bool:
-        return key in self._callees
+    def select_known(self, keys: Collection[str]) -> tuple[str, ...]:
+        """Return those of some keys that have a callee, each once."""
+        charge(len(keys))
+        return tuple(filter(self._callees.__contains__, dict.fromkeys(keys)))
 
     def _compose_base(
         self, outline: Outline, inspected: tuple[FilterChain, ...]

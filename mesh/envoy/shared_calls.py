@@ -162,9 +162,7 @@ def _load_callees(loader: _Loader, snapshot: Snapshot, dialed: Dialed, earlier: 
     division = loader.division
     mentioned = first_calls.list_mentioned_clusters(snapshot) if earlier.loader is None else earlier.mentioned
     preloaded = (*division.declared, *division.list_keys(mentioned)) if mentioned else division.declared
-    keys = [key for key in dict.fromkeys((*dialed.loaded, *preloaded)) if key in division]
-    gates = (*keys, *(key for key in dialed.waiting if key in division))
-    charge(len(gates))
+    keys, gates = (division.select_known((*items, *preloaded)) for items in (dialed.loaded, dialed.gates))
     return Loaded(loader, mentioned, preloaded, gates, tuple(map(loader.load, keys)))
 
 
@@ -177,9 +175,9 @@ def _list_changed_kinds(earlier: Loaded, later: Loaded) -> Collection[str]:
 
 
 def _add_loaded(kind: str, own: Mapping[str, Resource], loaded: Loaded) -> Mapping[str, Resource]:
-    if not loaded.gates:
+    if not (loaded.callees or loaded.gates):
         return own
-    charge(10 * len(loaded.gates))
+    charge(len(loaded.callees) + 10 * len(loaded.gates))
     resources: dict[str, Resource] = {}
     for callee in loaded.callees:
         resources.update(callee.resources[kind])
