@@ -53,6 +53,7 @@ NAME = "lictor-controller"
 """The name of the Lease, the Secret, the Service and the webhook configuration."""
 TRANSPARENT_BY_DEFAULT = "transparent-by-default"
 MIRRORING_BY_DEFAULT = "mirroring-by-default"
+SHORT_TAGS_BY_DEFAULT = "short-stats-tags-by-default"
 """Keys of that Secret."""
 PREPARE_INTERVAL = 10.0
 """Seconds after which the servers are prepared again: they may have been restored from a snapshot, or be empty."""
@@ -76,7 +77,8 @@ async def run_controller(api: KubernetesApi, cluster: AsyncApiClient, settings: 
             settings = replace(settings, injection=replace(settings.injection, auth_method=""))
         for informer in required:
             await informer.synced.wait()
-        secret = await retry("reading the controller's Secret", partial(_read_secret, api, cluster, informers))
+        read_secret = partial(_read_secret, api, cluster, informers, bool(settings.injection.replaces))
+        secret = await retry("reading the controller's Secret", read_secret)
         settings = await retry("reading Kubernetes' version", partial(_complete_settings, api, settings, secret))
         oldest = await retry("identifying the cluster", partial(api.get, "/api/v1/namespaces/kube-system"))
         cluster_id, events, reconciler = oldest["metadata"]["uid"], EventRecorder(api), KubernetesReconciler()
@@ -88,7 +90,9 @@ async def run_controller(api: KubernetesApi, cluster: AsyncApiClient, settings: 
         await api.close()
 
 
-async def _read_secret(api: KubernetesApi, cluster: AsyncApiClient, informers: Informers) -> dict[str, str]:
+async def _read_secret(
+    api: KubernetesApi, cluster: AsyncApiClient, informers: Informers, replaces_mesh: bool
+) -> dict[str, str]:
     is_mirrored = any(map(mirrored_from, (await list_namespaces(cluster)).values()))
 
     async def begin_installation() -> dict[str, str]:
@@ -98,6 +102,7 @@ async def _read_secret(api: KubernetesApi, cluster: AsyncApiClient, informers: I
             **generate_authority(),
             TRANSPARENT_BY_DEFAULT: str(can_default_to_transparent(informers.pods)).lower(),
             MIRRORING_BY_DEFAULT: str(may_mirror).lower(),
+            SHORT_TAGS_BY_DEFAULT: str(replaces_mesh).lower(),  # Their users have no dashboards for Consul's tags.
         }
 
     return await ensure_secret(api, api.access.namespace, NAME, begin_installation, (CA, CA_KEY))
@@ -109,7 +114,8 @@ async def _complete_settings(
     """Return the settings for this version of Kubernetes, and with the installation's defaults."""
     version = await api.get("/version")
     minor = int("".join(filter(str.isdigit, version["minor"])) or 0)  # Some providers write "30+".
-    injection, mirroring = replace(settings.injection, minor=minor), settings.mirroring
+    has_short_tags, mirroring = secret.get(SHORT_TAGS_BY_DEFAULT) == "true", settings.mirroring
+    injection = replace(settings.injection, minor=minor, has_short_tags=has_short_tags)
     # Without native sidecars, a Pod's own init containers would be redirected to a proxy that is not running yet.
     if settings.auto_transparency and minor >= NATIVE_SIDECARS:
         injection = replace(injection, prefers_transparent=secret.get(TRANSPARENT_BY_DEFAULT) == "true")

@@ -11,6 +11,12 @@ MIN_SECONDS = 10.0
 """Seconds for which a proxy may be behind or disconnected before that is a finding: it may be restarting."""
 MAX_FAULTS = 5
 """The most proxies that get a finding of their own."""
+MANY_SERVICES = 200
+"""The number of services from which an Envoy should load only those that it dials."""
+_LOAD_LESS = (
+    "Set envoy_load_on_first_call = true in the Config of proxy-defaults, and restart them. "
+    "A proxy's first call to each service then needs its agent."
+)
 _REMEDY = "Correct that cause. If its token is refused, restart the proxy with a valid one."
 _ADVICE = "`lictor connect status -outdated` lists them with their reasons."
 
@@ -20,6 +26,8 @@ class ProxyFacts(NamedTuple):
 
     outdated: Sequence[ProxyStatus] = ()
     total: int = 0
+    loaded_services: Sequence[int] = ()
+    """For each transparent Envoy of this agent that loads all services at its start, their number."""
 
 
 def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
@@ -45,6 +53,10 @@ def diagnose_proxies(facts: ProxyFacts, now: float) -> Iterator[Finding]:
             f"all {facts.total} of the datacenter are up to date" if facts.total > 1 else "the only one is up to date"
         )
         yield Finding(Result.OK, "proxies", text)
+    if large := [count for count in facts.loaded_services if count >= MANY_SERVICES]:
+        subject = f"{len(large)} Envoys of this agent load" if len(large) > 1 else "an Envoy of this agent loads"
+        text = f"{subject} up to {max(large)} services, which costs memory and time at each start"
+        yield Finding(Result.WARNING, "proxies", text, _LOAD_LESS)
 
 
 def _describe_harm(status: ProxyStatus) -> str:

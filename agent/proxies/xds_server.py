@@ -25,6 +25,7 @@ from eventloop.fairness import checkpoint, defer
 from eventloop.timeouts import Timeouts
 from mesh import naming
 from mesh.envoy.resource import LISTENER
+from mesh.snapshot.calls.shared_parts import TransparentSnapshot
 from model.acl.authorizer import Authorizer
 from model.errors import ACLNotFound, RpcError
 from model.metrics import METRICS, Metrics
@@ -112,6 +113,12 @@ class XdsServer:
             for stream in self.streams
             if any(service in snapshot.service_refs for snapshot in stream.snapshots.values())
         ]
+
+    def count_loaded_services(self) -> list[int]:
+        """Return the number of services of each transparent sidecar's own Envoy, unless it loads only some."""
+        eager = (stream for stream in self.streams if not (stream.is_shared or stream.wants_first_calls))
+        snapshots = (snapshot for stream in eager for snapshot in stream.snapshots.values())
+        return [len(item.calls.outline.services) for item in snapshots if isinstance(item, TransparentSnapshot)]
 
     def list_remote_envoys(self) -> Iterator[tuple[str, EnvoyAddresses]]:
         """Yield the Envoys of other nodes, each with its node's name.

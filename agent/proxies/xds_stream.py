@@ -40,7 +40,7 @@ from mesh.envoy.delta.callees import Callees
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
 from mesh.envoy.resource import FILTER, LISTENER, ORDER, SECRET, Resources
-from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
+from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release, wants_first_calls
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import AccessDenied, ACLNotFound, PermissionDenied, RpcError
@@ -85,7 +85,7 @@ class DeltaXdsStream:
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_tasks", "_translator", "_unread", "_version"),
         *("_label", "_xds_server", "declared_namespace", "due", "problems", "proxy_id", "snapshots"),
         *("__weakref__", "_is_host", "_access", "history", "node", "_client", "_links", "_denial_timer"),
-        *("answers", "_has_secrets", "_closed", "addresses", "_callees"),
+        *("answers", "_has_secrets", "_closed", "addresses", "_callees", "wants_first_calls"),
     )
 
     def __init__(self, xds_server: "XdsServer", call: Call) -> None:
@@ -100,6 +100,8 @@ class DeltaXdsStream:
         self.delta = DeltaStream(f"{uuid.uuid4().hex[:8]}.")
         self.history: ChainHistory
         self._callees = Callees()
+        self.wants_first_calls = False
+        """Whether its Envoy has asked to load services when they are first dialed."""
         self._source: SnapshotSource | None = None
         self._version = 0
         self._close_callbacks: list[Callable[[], None]] = []
@@ -238,6 +240,7 @@ class DeltaXdsStream:
                 problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", self._label, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
+            self.wants_first_calls = wants_first_calls(number)
             source = await self._choose_source(node, namespace, token, self._authorizer)
             is_shared = not isinstance(source, SingleProxySource)
             counts_traffic = self._expect_traffic(node.metadata.fields[traffic_sink.KEY].string_value)

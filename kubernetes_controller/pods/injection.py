@@ -100,6 +100,8 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     defaults: Defaults = Defaults()
     prefers_transparent: bool = False
     """Whether proxies are transparent by default, for Pods that can run that way."""
+    has_short_tags: bool = False
+    """Whether Envoy's metrics have the short set of tags, unless a proxy's configuration says otherwise."""
     node_redirect: bool = False
     """Whether the node's redirector loads the rules of transparent proxies, so that Pods need no NET_ADMIN."""
     minor: int = 37
@@ -259,7 +261,8 @@ def proxy_container(
         f"-grpc-port={injection.grpc_port}",
         f"-datacenter={injection.datacenter}",
     ]
-    container = _login_container(injection, SIDECAR, ["proxy", *servers, *flags])
+    defaults = ["-short-stats-tags"] if injection.has_short_tags else []
+    container = _login_container(injection, SIDECAR, ["proxy", *servers, *defaults, *flags])
     container["resources"] = GATEWAY_RESOURCES  # A sidecar's are set later.
     if injection.ca:
         container["env"].append({"name": "CONSUL_CACERT_PEM", "value": injection.ca})

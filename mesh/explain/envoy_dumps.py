@@ -5,6 +5,7 @@ since operators may have added listeners of their own.
 """
 
 import ipaddress
+import re
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -16,6 +17,8 @@ from model.namespaces import Stored, stored
 
 _VIRTUAL = ipaddress.ip_network("240.0.0.0/4")
 """The network of virtual addresses."""
+_TABLE_ROW = re.compile(r",([0-9a-f.:]+)=([0-9a-f]{12})")
+"""An address and its key; see `mesh.envoy.pod_directory`."""
 _NO_ENDPOINTS = (
     "Check that your upstream service is healthy and running",
     "Check that your upstream service is registered with Consul",
@@ -54,7 +57,10 @@ class Dump:
     """The active configuration."""
 
     def __init__(self, config: Any, clusters: Any) -> None:
-        self._sections = {_section_kind(item): item for item in _get_list(config, "configs")}
+        sections = _get_list(config, "configs")
+        self._sections = {_section_kind(item): item for item in sections}
+        self._filters = [item for item in sections if _section_kind(item) == "EcdsConfigDump"]
+        """There is one such section for each kind of filter."""
         statuses = {str(item.get("name")): item for item in _get_list(clusters, "cluster_statuses")}
         self._healthy = {
             name: any(map(_is_healthy, _get_list(item, "host_statuses"))) for name, item in statuses.items()
@@ -85,27 +91,38 @@ class Dump:
 
     def upstreams(self) -> Iterator[Upstream]:
         """Yield all upstreams, those with a port of their own first."""
-        listeners = _get_list(self._sections.get("ListenersConfigDump"), "dynamic_listeners")
-        active = [_get_path(item, "active_state", "listener") for item in listeners]
-        outbound = [item for item in active if _get_path(item, "traffic_direction") == "OUTBOUND"]
-        outbound.sort(key=lambda item: str(item.get("name")).startswith(OUTBOUND_LISTENER))
+        outbound = sorted(self._list_outbound_listeners(), key=lambda item: _is_transparent(str(item.get("name"))))
         reported = set()
         for listener in outbound:
             name = str(listener.get("name"))
             for chain in _get_list(listener, "filter_chains"):
                 ranges = _get_list(chain, "filter_chain_match", "prefix_ranges")
                 addresses = tuple(str(item.get("address_prefix")) for item in ranges)
-                upstream_name = (
-                    _chain_service(chain) if name.startswith(OUTBOUND_LISTENER) else naming.listener_label(name)
-                )
+                upstream_name = _chain_service(chain) if _is_transparent(name) else naming.listener_label(name)
                 upstream = self._read_upstream(upstream_name, addresses, chain)
                 if not addresses and upstream.clusters == (PASSTHROUGH_CLUSTER,):
                     continue  # It takes the calls that match no upstream.
-                if any(map(naming.is_inspection_cluster, upstream.clusters)):
+                if any(map(naming.is_inspection_cluster, upstream.clusters)) or _is_holding(chain):
                     continue  # The listener behind it has the upstream.
                 if upstream not in reported:  # It is listed for both IPv4 and IPv6.
                     reported.add(upstream)
                     yield upstream
+
+    def _list_outbound_listeners(self) -> list[Any]:
+        listeners = _get_list(self._sections.get("ListenersConfigDump"), "dynamic_listeners")
+        active = [_get_path(item, "active_state", "listener") for item in listeners]
+        return [item for item in active if _get_path(item, "traffic_direction") == "OUTBOUND"]
+
+    def list_uncalled_addresses(self) -> set[str]:
+        """Return the addresses of the services that Envoy will load when they are first dialed."""
+        listeners = self._list_outbound_listeners()
+        holding = [item for item in listeners if any(map(_is_holding, _get_list(item, "filter_chains")))]
+        if not holding:
+            return set()
+        loaded = {naming.find_callee_key(str(item.get("name"))) for item in listeners}
+        refusals = str([item.get("filter_chain_matcher") for item in holding])  # It names their keys.
+        rows = _TABLE_ROW.findall(str(self._filters))
+        return {address for address, key in rows if key not in loaded and key not in refusals}
 
     def _read_upstream(self, name: str, addresses: tuple[str, ...], chain: Any) -> Upstream:
         clusters: dict[str, None] = {}
@@ -205,6 +222,14 @@ def _list_clusters(settings: Any) -> Iterator[str]:
     if isinstance(cluster, str):
         yield cluster
     yield from (str(_get_path(share, "name")) for share in _get_list(settings, "weighted_clusters", "clusters"))
+
+
+def _is_transparent(listener: str) -> bool:
+    return listener.startswith(OUTBOUND_LISTENER) or naming.find_callee_key(listener) is not None
+
+
+def _is_holding(chain: Any) -> bool:
+    return any(_get_path(item, "typed_config", "on_demand") for item in _get_list(chain, "filters"))
 
 
 def _chain_service(chain: Any) -> str:

@@ -78,6 +78,11 @@ class Admission(Part, frozen=True):
     guarded_ports: tuple[int, ...] = ()
     """Those of the `excepted_ports` at which an extension decides that does not see its calls."""
 
+    @property
+    def is_for_handover(self) -> bool:
+        """Whether it leads to Pods that may have the identity of another service."""
+        return self.is_delegated and sum(purpose.startswith("spiffe://") for purpose in self.purposes) > 1
+
 
 RELAY = Admission(("relay",), is_delegated=True)
 """That of a relay in `mesh.envoy.inspection`. It always stays: the listener behind it ends denied connections."""

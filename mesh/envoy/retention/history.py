@@ -29,6 +29,7 @@ from mesh.envoy.retention.table_marks import find_marked, mark_table
 from mesh.envoy.retention.transitions import (
     Transition,
     change_listener,
+    keep_handed_over,
     list_chains,
     list_changed_tables,
     move_listener,
@@ -510,6 +511,10 @@ class ChainHistory:
         """Return whether a listener stays for a while: if it has moved, and no other needs its port."""
         listener = self._listeners[name]
         state, own = listener.state, listener.state.layout
+        if naming.find_callee_key(name) and (kept := keep_handed_over(state, name)) is not None:
+            if kept != state:
+                listener.apply(Transition(kept, self._epochs[name], removed=dict(own.chains).keys()), now)
+            return True
         candidates = (item for item in (state.successor, *added) if item in layouts)
         successor = next((x for x in candidates if (layouts[x].role, layouts[x].owner) == (own.role, own.owner)), "")
         # On a node, each Pod has ports of its own, and listeners have their owners in their names.

@@ -59,6 +59,19 @@ def move_listener(state: ListenerState, epoch: int, successor: str, layout: List
     return Transition(moved, epoch + has_revoked, removed=dict(state.layout.chains).keys())
 
 
+def keep_handed_over(state: ListenerState, name: str) -> ListenerState | None:
+    """Return the state of a callee's listener that has gone, if some of its Pods were passing to another service.
+
+    The successor of their chain is in another listener, which Envoy may never load. The Pods' proxies decide how long
+    these connections are allowed.
+    """
+    allowed = {chain: admission for chain, admission in list_chains(state) if admission.is_for_handover}
+    if not (allowed and state.body):
+        return None
+    retired = tuple(_retire(state, allowed, frozenset()))
+    return ListenerState(msgspec.structs.replace(state.layout, chains=()), state.body, (), retired, name)
+
+
 def renew_chains(accepted: ListenerState, rejected: ListenerState, epoch: int) -> ListenerState | None:
     """Return an earlier state again, if with today's routes it admits no more than a rejected one.
 

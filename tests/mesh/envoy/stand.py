@@ -15,10 +15,11 @@ from cryptography import x509
 
 from mesh.envoy.bootstrap.config import enable_internal_listeners
 from mesh.envoy.translate import translate_snapshot
-from mesh.envoy.versions import INTERNAL_LISTENERS, MIN_RELEASE, TESTED_VERSION
+from mesh.envoy.versions import CLOSE_DELAY, INTERNAL_LISTENERS, MIN_RELEASE, TESTED_VERSION
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity
 from mesh.services.pod_addresses import has_pod_address
+from mesh.snapshot.calls.shared_parts import TransparentSnapshot
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import PodServices
 from mesh.snapshot.parts import Leaf, TrustBundle
@@ -26,6 +27,7 @@ from model.scoped_ids import ScopedID
 from model.structs.catalog import NodeService
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, envoy_binary
 from tests.mesh.envoy.control_plane import ControlPlane
+from tests.mesh.envoy.dialing import list_all_keys, translate_dialed
 from tests.mesh.envoy.fields import unknown_fields
 from tests.mesh.snapshot.world import TRUST, World
 from tests.support.process import free_ports
@@ -43,6 +45,8 @@ class Stand(World):
         self.plane = ControlPlane()
         self.envoy_version = f"{TESTED_VERSION}+{INTERNAL_LISTENERS}"
         """The version that resources are made for."""
+        self.loads_on_first_call = False
+        """Whether transparent proxies have that form. This control plane cannot be asked, so they get all services."""
         self._key = certificates.generate_key()
         self._root = certificates.create_root(self._key, TRUST, 7, time.time(), 3600, "test")
         self.root = certificates.to_pem(self._root)
@@ -113,7 +117,14 @@ class Stand(World):
         """Bring every Envoy up to date."""
         for name, service in self.proxies.items():
             pod = PodServices(ScopedID(service.id, ""), service) if has_pod_address(service) else None
-            snapshot = await self.compose(service, pod)
+            shared = await self.compose_shared(service, pod)
+            snapshot = shared.whole()
+            if self.loads_on_first_call and isinstance(shared, TransparentSnapshot):
+                resources = translate_dialed(shared, list_all_keys(shared)).resources
+                unknown = unknown_fields(resources, CLOSE_DELAY)
+                assert not unknown, f"see fields.py: {sorted(unknown)}"
+                self.plane.set(name, resources)
+                continue
             self.plane.set(name, translate_snapshot(snapshot, envoy_version=self.envoy_version))
             if not any(part.custom for part in (*snapshot.listeners, *snapshot.clusters)):
                 for minor in (MIN_RELEASE[1], 28, 38, 99):

@@ -154,6 +154,10 @@ class World:
             return Unavailable(error.text)
 
     async def compose(self, service: NodeService, pod: PodServices | None = None) -> Snapshot:
+        """Compose a proxy's snapshot, with the shared parts among its own."""
+        return (await self.compose_shared(service, pod)).whole()
+
+    async def compose_shared(self, service: NodeService, pod: PodServices | None = None) -> Snapshot:
         """Compose a proxy's snapshot, resolving dependencies until none is missing."""
         config = await self.server.call(
             "ConfigEntry.ResolveServiceConfig",
@@ -176,7 +180,7 @@ class World:
             found = compose(registration, self.answers | calls)
             if found.snapshot is not None:
                 paths.record(found.peer_paths, self.now)
-                return found.snapshot.whole()
+                return found.snapshot
             for dependency in found.dependencies - self.answers.keys() - calls.keys():
                 if isinstance(dependency, SharedCalls):
                     calls[dependency] = await self._compose_calls(dependency)

@@ -97,13 +97,16 @@ def test_both_sides_count_calls_with_istios_labels(world: World) -> None:
     assert world.series("shop", "istio_tcp_connections_opened_total", destination_workload="db-v2")
 
 
-def test_a_transparent_proxy_counts_with_its_own_labels(world: World) -> None:
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_a_transparent_proxy_counts_with_its_own_labels(world: World, is_lazy: bool) -> None:
     """Its listener is shared with other workloads. Without redirection, the dialed address is the listener's own."""
-    agent, (outbound, world.scraped["cart"]) = world.agent, free_ports(2)
+    agent, cart = world.agent, "lazy-cart" if is_lazy else "cart"
+    outbound, world.scraped[cart] = free_ports(2)
     agent.json("PUT", "/v1/config", {"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
     proxy = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": outbound}}
-    proxy["Config"] = {"envoy_prometheus_bind_addr": f"127.0.0.1:{world.scraped['cart']}"}
-    world.mesh.service("cart", proxy=proxy, Meta={**POD, "k8s-workload": "cart-100%", "app": "cart"})
+    proxy["Config"] = {"envoy_prometheus_bind_addr": f"127.0.0.1:{world.scraped[cart]}"}
+    proxy["Config"] |= {"envoy_load_on_first_call": is_lazy, "envoy_short_stats_tags": is_lazy}
+    world.mesh.service(cart, proxy=proxy, Meta={**POD, "k8s-workload": "cart-100%", "app": "cart"})
     source = {"reporter": "source", "source_workload": "cart-100%", "source_app": "cart", "source_version": "v2"}
     for name, metric in (("web", "istio_requests_total"), ("db", "istio_tcp_connections_opened_total")):
         service = {"Service": "far", "Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": name}}
@@ -111,8 +114,8 @@ def test_a_transparent_proxy_counts_with_its_own_labels(world: World) -> None:
         row = {"Node": "far", "Address": "127.0.0.1", "Service": service, "Check": {"Name": "down", "ServiceID": "far"}}
         agent.json("PUT", "/v1/catalog/register", row)
         until(
-            lambda: ask(outbound) and world.series("cart", metric, destination_workload=f"{name}-v2", **source),  # noqa: B023
-            logs=lambda: world.mesh.log("cart"),
+            lambda: ask(outbound) and world.series(cart, metric, destination_workload=f"{name}-v2", **source),  # noqa: B023
+            logs=lambda: world.mesh.log(cart),
         )
 
 

@@ -38,7 +38,8 @@ MAX_RESPONSE = 1 << 28
 def upstreams(flags: Flags) -> int:
     """List the upstreams of an Envoy."""
     limit_arguments(flags)
-    known_upstreams = list(_fetch_dump(_find_endpoint(flags)).upstreams())
+    dump = _fetch_dump(_find_endpoint(flags))
+    known_upstreams = list(dump.upstreams())
     if flags["format"] == "json":
         return print_json(
             [
@@ -57,6 +58,8 @@ def upstreams(flags: Flags) -> int:
         is_virtual = "true" if item.is_virtual else "false"
         rows.append([", ".join(item.addresses), is_virtual, ", ".join(sorted(item.clusters))])
     print("\n".join(format_columns(rows)))
+    if uncalled := dump.list_uncalled_addresses():
+        print(f"Further addresses that were not called yet, and are loaded on their first call: {len(uncalled)}")
     print(
         "If you cannot find the upstream address or cluster for a transparent proxy upstream:\n"
         "- Check intentions: transparent proxies reach only what intentions allow.\n"
@@ -108,7 +111,9 @@ def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[
     yield from check_stats(stats, _fetch_proxy_state(flags, dump))
     matches = [item for item in dump.upstreams() if name and _matches_name(item, name)]
     matches = matches or [item for item in dump.upstreams() if address in item.addresses]
-    if not matches:
+    if not matches and address in dump.list_uncalled_addresses():
+        yield CheckResult(True, f'Upstream "{address}" was not called yet, and is loaded on its first call')
+    elif not matches:
         advice = ("Check that the upstream is declared, or allowed by an intention", "Run troubleshoot upstreams")
         yield CheckResult(False, f'No listener for upstream "{name or address}"', advice)
     lines = [line for upstream in matches for line in dump.check_upstream(upstream)]

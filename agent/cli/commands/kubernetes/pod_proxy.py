@@ -18,7 +18,7 @@ from agent.cli.flags import Flags
 from agent.cli.output import fail
 from eventloop.backoff import Backoff, exponential
 from http_client.api.protocol import ApiError
-from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
+from mesh.envoy.bootstrap.config import SHORT_TAGS_SETTING, Address, Bootstrap, BootstrapError, compose_bootstrap
 from mesh.envoy.versions import Release
 from model.go.errors import go_text
 from model.kinds import ServiceKind
@@ -55,6 +55,7 @@ def run(flags: Flags) -> int:
 
             return serve_program(flags, pod, proxy, servers.names, authority, login, READY_PORT)
     settings = proxy["Proxy"].get("Config") or {}
+    settings.setdefault(SHORT_TAGS_SETTING, flags["short-stats-tags"])
     if flags["metrics-port"]:
         settings.setdefault("envoy_prometheus_bind_addr", f"0.0.0.0:{flags['metrics-port']}")
     metrics_port, slash, metrics_path = flags["service-metrics"].partition("/")

@@ -331,6 +331,7 @@ servers out of the cluster, so that the others keep their quorum.
             _NUMBER,
             F("service-metrics", "Port and path of the Pod's own metrics, to append to the proxy's."),
             F("service", "Name of the service, in a Pod with several services."),
+            F("short-stats-tags", "Default of envoy_short_stats_tags in the proxy's configuration.", "bool", False),
         ),
         arguments="[flags of Envoy]",
         child=True,

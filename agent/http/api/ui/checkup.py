@@ -119,7 +119,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         spiffe=spiffe,
         sync=sync,
         trust=trust,
-        proxies=proxies,
+        proxies=proxies._replace(loaded_services=agent.xds_server.count_loaded_services()),
     )
     findings = [*diagnose(facts), *diagnose_overloads(overloads), *policy_findings]
     return {"Healthy": is_healthy(findings), "Findings": [finding.document() for finding in findings]}

@@ -15,9 +15,10 @@ FOLDER = Path(__file__).parent
 MODES = {
     "plain": {},
     "sidecar": {"istio-injection": "enabled"},
+    "first-call": {"istio-injection": "enabled"},
     "node": {"istio.io/dataplane-mode": "ambient"},
 }
-"""The labels of a namespace in each mode."""
+"""The labels of a namespace in each mode. In `first-call`, sidecars load a service when it is first dialed."""
 OUTSIDE = ""
 """The node as a caller, which has no proxy."""
 DEADLINE = 300
@@ -31,6 +32,9 @@ class Namespace:
         self.is_meshed = mode != "plain"
 
     def __enter__(self) -> "Namespace":
+        settings = {"envoy_load_on_first_call": self.mode == "first-call"}
+        defaults = json.dumps({"Kind": "proxy-defaults", "Name": "global", "Config": settings})
+        self.lictor("config", "write", "-", text=defaults)
         metadata = {"name": self.name, "labels": MODES[self.mode]}
         self.kubernetes.apply(json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
         self.kubectl("create", "configmap", "app", f"--from-file={FOLDER / 'app.py'}")

@@ -15,7 +15,7 @@ from tests.system.kubernetes.installation import rolled_out
 pytestmark = [pytest.mark.xdist_group("workloads"), pytest.mark.timeout(1800)]
 
 
-@pytest.mark.parametrize("mode", ["sidecar", "node"])
+@pytest.mark.parametrize("mode", ["sidecar", "first-call", "node"])
 def test_no_call_to_a_pods_address_fails_while_its_main_service_changes(namespace):
     def replace_services():
         namespace.kubectl("create", "service", "clusterip", "other", "--tcp=80:9090")
@@ -97,7 +97,7 @@ def open_connection(namespace, host):
             namespace.run("client", "touch /dev/shm/done")
 
 
-@pytest.mark.parametrize("mode", ["sidecar", "node"])
+@pytest.mark.parametrize("mode", ["sidecar", "first-call", "node"])
 def test_a_connection_through_a_service_outlives_the_switch_of_its_selector(namespace):
     namespace.apply("mtls", mode="STRICT")
     namespace.apply("only-client")
@@ -115,7 +115,7 @@ def test_a_connection_through_a_service_outlives_the_switch_of_its_selector(name
     assert outcome.result() == "open"
 
 
-@pytest.mark.parametrize("mode", ["sidecar"])
+@pytest.mark.parametrize("mode", ["sidecar", "first-call"])
 def test_a_services_plugin_ends_the_connections_that_are_older_than_the_service(namespace):
     namespace.apply("mtls", mode="STRICT")
     namespace.apply("unlisted", name="blue")

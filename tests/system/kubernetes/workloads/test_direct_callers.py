@@ -5,13 +5,13 @@ import json
 import pytest
 
 from tests.support.kubernetes.control_plane import HOST
-from tests.system.kubernetes.workloads.namespace import MODES, OUTSIDE
+from tests.system.kubernetes.workloads.namespace import OUTSIDE
 
 pytestmark = [
     pytest.mark.xdist_group("workloads"),
     pytest.mark.timeout(1800),
     pytest.mark.parametrize("mtls", ["PERMISSIVE", "STRICT"]),
-    pytest.mark.parametrize("mode", MODES),
+    pytest.mark.parametrize("mode", ["plain", "sidecar", "node"]),
     pytest.mark.usefixtures("servers_image"),
 ]
 

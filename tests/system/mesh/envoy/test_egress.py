@@ -146,6 +146,7 @@ def greeting(address: str, port: int) -> str:
         return ""
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_a_service_entry_alone_opens_and_routes_its_hosts(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     authority = Authority(stand.folder)
     monkeypatch.setenv("SSL_CERT_FILE", authority.ca)
@@ -207,6 +208,7 @@ async def lend_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch, port: int) -> 
         await stand.server.call("ConfigEntry.Apply", op="upsert", entry=item.entry)
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_another_namespaces_host_is_called_with_its_tls(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     await lend_tls(stand, monkeypatch, 80)
     await stand.write(Kind="mesh", TransparentProxy={"MeshDestinationsOnly": True})
@@ -224,6 +226,7 @@ def send(port: int, data: bytes, delay: float) -> bytes:
         return connection.recv(1000)
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_lent_tls_leaves_the_other_calls_to_its_port_alone(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     plain = stand.apps["plain"] = HttpApp("plain")
     await lend_tls(stand, monkeypatch, plain.port)

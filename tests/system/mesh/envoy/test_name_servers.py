@@ -61,6 +61,7 @@ def look_up(name: str, port: int) -> tuple[str, list[str]]:
     return RCODE[answer.header.rcode], [str(record.rdata) for record in answer.rr]
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_virtual_names_are_answered_and_others_forwarded(stand: Stand) -> None:
     stand.recursors = (Endpoint(HOST, Recursor().port),)
     await stand.server.call("Operator.FeatureGateSet", name=LOCALIZED_DNS, enabled=True)

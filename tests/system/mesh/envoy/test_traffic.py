@@ -77,6 +77,7 @@ async def test_the_key_exchange_resists_quantum_computers(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_a_bad_registration_does_not_block_updates_for_other_services(stand: Stand) -> None:
     await stand.add("web", TcpApp("web"))
     (address,) = {stand.server.store.virtual_ips.address("web")}
@@ -440,6 +441,7 @@ async def test_requests_need_tokens(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.usefixtures("both_forms")
 async def test_named_ports_work_with_permissive_services_and_transparent_callers(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http", Ports=[{"Name": "db", "Protocol": "tcp"}])
     (to_db,) = free_ports(1)

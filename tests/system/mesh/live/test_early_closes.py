@@ -276,14 +276,18 @@ def declare_tls_host(mesh, *numbers):
     mesh.write("terminating-gateway", "egress", Services=services if numbers else [])
 
 
-def start_transparent_proxy(mesh):
-    serve(mesh, "shop", TcpApp("shop"), Mode="transparent")
+both_forms = pytest.mark.parametrize("is_lazy", [False, True])
+
+
+def start_transparent_proxy(mesh, is_lazy):
+    serve(mesh, "shop", TcpApp("shop"), Mode="transparent", Config={"envoy_load_on_first_call": is_lazy})
     redirect(15001)
 
 
-def test_a_transparent_proxys_calls_at_ports_for_tls(mesh):
+@both_forms
+def test_a_transparent_proxys_calls_at_ports_for_tls(mesh, is_lazy):
     https, other = mesh.apps["https"], mesh.apps["other"] = Collector(443), Collector(8443)
-    start_transparent_proxy(mesh)
+    start_transparent_proxy(mesh, is_lazy)
     assert_all_arrive(mesh, https, 443, LINES + SHORT, REDIRECTED)
     assert not mesh.stats("shop", r"^tcp\.inspection\."), "nothing is relayed while no server name matters"
     declare_tls_host(mesh, 443, 8443)
@@ -294,9 +298,10 @@ def test_a_transparent_proxys_calls_at_ports_for_tls(mesh):
     assert mesh.stats("shop", r"^tcp\.inspection\.")["tcp.inspection.downstream_cx_total"] > 200
 
 
-def test_a_transparent_proxy_keeps_its_connections_when_hosts_for_tls_come_and_go(mesh):
+@both_forms
+def test_a_transparent_proxy_keeps_its_connections_when_hosts_for_tls_come_and_go(mesh, is_lazy):
     mesh.apps["https"] = TcpApp("https", 443)
-    start_transparent_proxy(mesh)
+    start_transparent_proxy(mesh, is_lazy)
 
     def connect():
         connection = stack.enter_context(socket.create_connection((HOST, 443), 30, (REDIRECTED, 0)))

@@ -109,6 +109,10 @@ def list_loaded(mesh):
     return {name.partition(".")[0] for name in names if name.endswith(".consul")}
 
 
+def troubleshoot(mesh, *words):
+    return mesh.agent.cli("troubleshoot", *words, f"-envoy-admin-endpoint={HOST}:{mesh.admin['shop']}").stdout
+
+
 def test_the_first_call_of_each_kind_arrives_and_loads_only_its_service(mesh):
     for name in ("web", "api", "api-v2", "unused"):
         serve_http(mesh, name)
@@ -121,6 +125,11 @@ def test_the_first_call_of_each_kind_arrives_and_loads_only_its_service(mesh):
 
     assert get(address_of(mesh, "web")) == "web"
     assert list_loaded(mesh) == {"web"}
+    assert "Upstream resources are valid" in troubleshoot(mesh, "proxy", f"-upstream-ip={address_of(mesh, 'web')}")
+    assert "was not called yet" in troubleshoot(mesh, "proxy", f"-upstream-ip={address_of(mesh, 'db')}")
+    assert "No listener" in troubleshoot(mesh, "proxy", "-upstream-ip=240.9.9.9")
+    listing = troubleshoot(mesh, "upstreams")
+    assert "(explicit upstreams only) (0)" in listing and "(transparent proxy only) (1)" in listing
     assert get(address_of(mesh, "api"), "/new") == "api-v2"
     with connect(address_of(mesh, "db")) as connection:
         assert echoes(connection)

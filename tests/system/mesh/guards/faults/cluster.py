@@ -65,7 +65,8 @@ class Node(Agent):
 
 
 class Cluster:
-    def __init__(self, folder, default_allow, gateway_kind, program_port):
+    def __init__(self, folder, default_allow, gateway_kind, program_port, loads_on_first_call):
+        self._transparent = {"Mode": "transparent", "Config": {"envoy_load_on_first_call": loads_on_first_call}}
         self.folder, self._gateway_kind, self._program_port = folder, gateway_kind, program_port
         policy = {"default_intention_policy": "allow" if default_allow else "deny"}
         self.servers = [
@@ -197,7 +198,7 @@ class Cluster:
 
     def _describe_proxy(self, name):
         upstreams = [{"DestinationName": item, "LocalBindPort": self._ports["shop", item]} for item in PROTOCOLS]
-        return {"shop": {"Upstreams": upstreams}, TRANSPARENT: {"Mode": "transparent"}}.get(name, {})
+        return {"shop": {"Upstreams": upstreams}, TRANSPARENT: self._transparent}.get(name, {})
 
     def _write_services(self):
         checks = [{"name": "up", "ttl": "24h", "status": "passing"}]
