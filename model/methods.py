@@ -107,6 +107,7 @@ from model.structs.catalog_rpc import (
     RegisterRequest,
     ServiceDumpRequest,
     ServiceSpecificRequest,
+    UpstreamsRequest,
 )
 from model.structs.cluster import (
     BackupRequest,
@@ -433,7 +434,7 @@ METHODS: dict[str, Method] = {
         Method("Internal.GatewayIntentions", IntentionQueryRequest, IndexedIntentions),
         Method("Internal.GatewayServiceDump", ServiceSpecificRequest, IndexedServiceDump),
         Method("Internal.ImportedServices", DCSpecificRequest, IndexedImportedServices),
-        Method("Internal.IntentionUpstreams", ServiceSpecificRequest, IndexedServiceList),
+        Method("Internal.IntentionUpstreams", UpstreamsRequest, IndexedServiceList),
         Method("Internal.IntentionUpstreamsDestination", ServiceSpecificRequest, IndexedServiceList),
         Method("Internal.KeyringOperation", KeyringRequest, KeyringResponses),
         Method("Internal.MeshCalls", DCSpecificRequest, IndexedMeshCalls),

@@ -12,14 +12,8 @@ from agent.proxies.key_discovery import KeyDiscovery
 from agent.proxies.node_agents import ListMembers, NodeAgents
 from agent.proxies.plugins.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
-from mesh.snapshot.dependencies import (
-    AllowedUpstreams,
-    Dependency,
-    Identity,
-    IntentionUpstreams,
-    KeysAddress,
-    PluginModule,
-)
+from mesh.snapshot.calls.allowed import AllowedUpstreams, ClassUpstreams, IntentionUpstreams
+from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.errors import AccessDenied, PermissionDenied
 from model.structs.base import Query
@@ -46,6 +40,8 @@ class Queries:
 
     def share(self, allowed: AllowedUpstreams) -> AllowedUpstreams:
         """Return the previous list if it is equal, so that thousands of proxies keep and hash only one."""
+        if allowed.caller_class is not None:
+            return allowed
         if allowed != self._allowed:
             self._allowed = allowed
         return self._allowed
@@ -95,8 +91,9 @@ class _DependencyPoll(LongPoll[Any]):
         if self._token is None:
             require_whole(reply)
         result = self._dependency.extract(reply)
-        if type(self._dependency) is IntentionUpstreams:
+        if isinstance(self._dependency, IntentionUpstreams | ClassUpstreams):
             result = self._queries.share(result)
+        if type(self._dependency) is IntentionUpstreams:
             if result.reads_catalog:
                 self._queries.readers.confirm(self._sent_token)
             if self.version and isinstance(self.error, AccessDenied):

@@ -29,8 +29,9 @@ from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import Slices
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
+from mesh.snapshot.calls.allowed import ClassUpstreams, IntentionUpstreams
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
-from mesh.snapshot.dependencies import Dependency, Identity, Intentions, IntentionUpstreams
+from mesh.snapshot.dependencies import Dependency, Identity, Intentions
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
 from mesh.snapshot.parts import Endpoint
 from mesh.snapshot.plugins import list_running
@@ -347,7 +348,7 @@ class ProxySnapshots:
         elif standing is Standing.REFUSED:  # Its own queries go on, since the token may get its rights back.
             handle.set_query_access(access)
             self._follow_calls(handle, frozenset())
-            own = {item for item in handle.follower.sources if not isinstance(item, SharedCalls)}
+            own = {item for item in handle.follower.sources if not isinstance(item, SharedCalls | ClassUpstreams)}
             self._composer.release(handle.follower, own)
         elif proxy[0].namespace:
             await self._test_token(proxy, handle)
@@ -417,7 +418,7 @@ class ProxySnapshots:
             handle.own_part = composition.own
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
-            self._follow_calls(handle, {item for item in composition.dependencies if isinstance(item, SharedCalls)})
+            self._follow_calls(handle, composition.dependencies)
             missing = composition.dependencies - answers.keys()
             await self._composer.follow(follower, missing)
             if self._handles.get(proxy) is not handle or handle.version != version:  # Withdrawn or registered anew.
@@ -493,9 +494,11 @@ class ProxySnapshots:
         self._follow_calls(handle, frozenset())
         self._composer.release(handle.follower)
 
-    def _follow_calls(self, handle: ProxySnapshotHandle, calls: Set[SharedCalls]) -> None:
+    def _follow_calls(self, handle: ProxySnapshotHandle, dependencies: Set[Dependency[Any]]) -> None:
         """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
-        reader = handle.follower.token if any(item.allowed.reads_catalog for item in calls) else None
+        shared = [item for item in dependencies if isinstance(item, SharedCalls | ClassUpstreams)]
+        calls = {item for item in shared if isinstance(item, SharedCalls)}
+        reader = handle.follower.token if any(map(_takes_any_reader, shared)) else None
         if reader != handle.reader:
             if reader is not None:
                 self._readers.add(reader)
@@ -523,8 +526,8 @@ class ProxySnapshots:
                 self._composer.compose_soon(handle.follower)
 
     def _choose_token(self, dependency: Dependency[Any], follower: Follower) -> Token:
-        if isinstance(dependency, SharedCalls):
-            return None if dependency.allowed.reads_catalog else follower.token
+        if isinstance(dependency, SharedCalls | ClassUpstreams):
+            return None if _takes_any_reader(dependency) else follower.token
         handle = self._by_follower.get(follower)
         own = handle.own_token if handle is not None else None
         return own.secret if own is not None and own.sees_more(dependency, self._cluster.datacenter) else follower.token
@@ -559,6 +562,11 @@ def list_refused_rules(follower: Follower) -> Iterator[tuple[Dependency[Any], So
     for dependency, followed in follower.sources.items():
         if type(dependency) is Intentions and isinstance(followed.source.error, AccessDenied):
             yield dependency, followed.source
+
+
+def _takes_any_reader(dependency: SharedCalls | ClassUpstreams) -> bool:
+    """Return whether a dependency is the same for all tokens that read the whole catalog."""
+    return isinstance(dependency, ClassUpstreams) or dependency.allowed.reads_catalog
 
 
 def _has_lost_token(follower: Follower) -> bool:

@@ -648,35 +648,6 @@ class GatewayServices(Dependency[tuple[GatewayService, ...]], frozen=True):
         return tuple(reply.services or ())
 
 
-class AllowedUpstreams(Part, frozen=True):
-    """The services that intentions allow a service to call, and the addresses of others that must be blocked."""
-
-    services: tuple[ServiceRef, ...] = ()
-    barred: tuple[str, ...] = ()
-    forbidden: tuple[str, ...] = ()
-    reads_catalog: bool = False
-    """Whether the token may read every service and node."""
-
-
-class IntentionUpstreams(Dependency[AllowedUpstreams], frozen=True):
-    """The services that intentions allow a service to call, which its transparent proxy makes reachable."""
-
-    method = "Internal.IntentionUpstreams"
-    service: str
-    datacenter: str
-
-    def request(self) -> Query:
-        return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
-
-    def can_wait(self, earlier: AllowedUpstreams, later: AllowedUpstreams) -> bool:
-        """Each list means a new listener. The called side enforces its rules, except at barred addresses."""
-        return (earlier.reads_catalog, earlier.barred) == (later.reads_catalog, later.barred)
-
-    def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
-        barred, forbidden = tuple(reply.barred or ()), tuple(reply.forbidden or ())
-        return AllowedUpstreams(tuple(reply.services or ()), barred, forbidden, reply.reads_catalog)
-
-
 class ImportedServices(Dependency[tuple[tuple[ServiceRef, str], ...]], frozen=True):
     """The services of peers that have a virtual address here, each with its peer."""
 
@@ -691,13 +662,6 @@ class ImportedServices(Dependency[tuple[tuple[ServiceRef, str], ...]], frozen=Tr
 
     def extract(self, reply: IndexedPeeredServiceList) -> tuple[tuple[ServiceRef, str], ...]:
         return tuple((service.service_name, service.peer) for service in reply.services or ())
-
-
-class IntentionDestinations(IntentionUpstreams, frozen=True):
-    """Like `IntentionUpstreams`, for services that represent addresses outside the mesh."""
-
-    method = "Internal.IntentionUpstreamsDestination"
-    is_optional = True
 
 
 class Services(Dependency[tuple[ServiceRef, ...]], frozen=True):

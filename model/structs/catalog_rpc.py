@@ -116,6 +116,27 @@ class ServiceSpecificRequest(Query, frozen=True):
     with_unproxied: Annotated[bool, WIRE_OMIT] = False
 
 
+class CallerClass(Wire, frozen=True):
+    """The services of a namespace that no rule tells apart, and that may therefore call the same services."""
+
+    account_namespace: str = ""
+    """That of the service account in their certificates, if any."""
+    has_replaced_defaults: bool = False
+    """Whether they are Pods with the defaults of a replaced mesh."""
+
+
+class UpstreamsRequest(ServiceSpecificRequest, frozen=True):
+    """Arguments of `Internal.IntentionUpstreams`.
+
+    If the caller `accepts_class`, the reply may name its class in place of any services, and then stays the same while
+    services come and go. With a `caller_class`, it has the services for that class, and names it too: servers before
+    0.9 ignore both fields.
+    """
+
+    accepts_class: Annotated[bool, WIRE_OMIT] = False
+    caller_class: Annotated[CallerClass | None, WIRE_OMIT] = None
+
+
 class ChecksInStateRequest(Query, frozen=True):
     """Arguments of `Health.ChecksInState`."""
 
@@ -165,9 +186,11 @@ class IndexedServiceList(Meta, frozen=True):
     `barred` are addresses of services that must not be called, but accept connections from outside the mesh.
     `forbidden` are those of HTTP services that policies deny: barred ones, and those in the caller's namespace.
     `reads_catalog` says that the token may read all services and nodes, so it can share replies with others that may.
+    For `caller_class`, see `UpstreamsRequest`.
     """
 
     barred: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    caller_class: Annotated[CallerClass | None, HIDDEN, WIRE_OMIT] = None
     forbidden: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
     reads_catalog: Annotated[bool, HIDDEN, WIRE_OMIT] = False
     services: list[ServiceRef] | None = None

@@ -192,7 +192,7 @@ class UpstreamInputs:
             if (keys := {*_OWN_KEYS, *self._by_key.keys}) != self._keys:
                 self._journal.undo.append((self._use_keys, self._keys))
                 self._use_keys(keys)
-            self.versions[POLICIES] += 1
+            self._mark(index, POLICIES, namespace)
             self._mark(index, SERVICES, namespace)
             self._mark(index, DESTINATIONS, namespace)
         elif key.kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SAMENESS_GROUP):

@@ -9,9 +9,10 @@ from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
 from mesh.services.upstream_settings import ALL_UPSTREAMS
+from mesh.snapshot.calls.allowed import AllowedUpstreams, IntentionDestinations, require_allowed
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
 from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
-from mesh.snapshot.dependencies import AllowedUpstreams, Dependency, IntentionDestinations, IntentionUpstreams
+from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
 from model.structs.catalog import Upstream
@@ -41,7 +42,7 @@ def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
 def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
     """Return the shared parts for the result of `describe_calls`; None while anything is missing in the draft."""
     name, namespace = draft.service.proxy.destination_service_name, draft.namespace
-    allowed = draft.require(IntentionUpstreams(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
+    allowed = require_allowed(draft)
     outside = draft.require(IntentionDestinations(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
     hosts = tuple(wanted.egress.value.hosts or ())
     allowed = narrow_upstreams(allowed, hosts, namespace if hosts else "")

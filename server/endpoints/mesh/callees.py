@@ -36,7 +36,7 @@ from model.structs.workload_policy import WorkloadPolicyConfigEntry as Entry
 from server.endpoints.mesh.intentions import intentions_with_sources
 from server.state.config_entries import entry_key
 from server.state.store import Store
-from server.state.upstream_inputs import DEFAULTS_KEY, INTENTIONS, POLICIES, PROTOCOLS, SERVICES, Profile
+from server.state.upstream_inputs import INTENTIONS, POLICIES, PROTOCOLS, SERVICES, Profile
 
 T = TypeVar("T")
 Identities = frozenset[tuple[str, str]]
@@ -101,10 +101,10 @@ class _SelectedPolicies:
         return is_allowed
 
 
-class _AllPolicies:
+class AllPolicies:
     """One version of the workload policies. The decisions of those that have not changed are taken over."""
 
-    def __init__(self, store: Store, default_allow: bool, earlier: "_AllPolicies | None") -> None:
+    def __init__(self, store: Store, default_allow: bool, earlier: "AllPolicies | None") -> None:
         self.version, self._default_allow = (store.upstream_inputs.versions[POLICIES], default_allow), default_allow
         entries = store.config_entries.policies_in(ANY_NAMESPACE, None)
         self.namespaces = {name for entry in entries for name in (entry.namespace, ANY_NAMESPACE)}
@@ -213,7 +213,7 @@ def _index_virtual(store: Store) -> dict[tuple[Stored, ServiceName], set[str]]:
 class Callees:
     """The services, or the destinations outside the mesh, by namespace and name. Lists have an item for each bit."""
 
-    def __init__(self, store: Store, part: str, policies: _AllPolicies, version: object) -> None:
+    def __init__(self, store: Store, part: str, policies: AllPolicies, version: object) -> None:
         self.policies, self.version = policies, version
         self.services: list[ServiceRef] = []
         self.by_name: dict[ServiceRef, int] = {}
@@ -222,8 +222,8 @@ class Callees:
         """Those with plain instances, with manual addresses, with a redirect too, and the targets' extra bits."""
         self.virtual = self.remote = self.undialed = 0
         """The virtual services, the stand-ins for their remote targets, and those that only routes lead through."""
-        self.self_enforcing = self.with_replaced_defaults = 0
-        """A Pod with a replaced mesh's defaults calls the former whatever their rules, as it did there."""
+        self.self_enforcing = 0
+        """A Pod with a replaced mesh's defaults calls these whatever their rules, as it did there."""
         self.mains = self.with_routes = self.exposed = self.sharing_addresses = 0
         """Those with `further` services, with `routes`, with plain connections, and with another's address."""
         self.guarded: dict[object, int] = {}
@@ -340,7 +340,6 @@ class Callees:
         if has_instances and (service.namespace or service.name != SERVERS_SERVICE):
             self.plain |= bit
         keys = {key for item in sidecars for key, _ in item.meta}
-        self.with_replaced_defaults |= bit * (DEFAULTS_KEY in keys)
         # Proxies refuse and count what is denied; without any, nothing enforces rules. But a denied call must neither
         # reach the remaining Pods of a service that is moving into the mesh, nor wake one that sleeps.
         is_unproxied = any(item.is_unproxied for item in profiles)
@@ -449,21 +448,26 @@ class CalleeCache:
     """The results for one store. Its methods raise BudgetExceeded."""
 
     def __init__(self) -> None:
-        self._policies: _AllPolicies | None = None
+        self._policies: AllPolicies | None = None
         self._callees: dict[str, Callees] = {}
         self._sources: dict[ServiceRef, tuple[int, list[Any], SourceIntentions]] = {}
         """Each with the version at which it was last checked, and the entries that it was made from."""
 
+    def policies(self, store: Store, default_allow: bool) -> AllPolicies:
+        """Return the current workload policies."""
+        version = store.upstream_inputs.versions[POLICIES], default_allow
+        if self._policies is None or self._policies.version != version:
+            with filling_cache(0):
+                self._policies = AllPolicies(store, default_allow, self._policies)
+        return self._policies
+
     def callees(self, store: Store, part: str, default_allow: bool) -> Callees:
         """Return the current services or destinations."""
-        versions = store.upstream_inputs.versions
-        if self._policies is None or self._policies.version != (versions[POLICIES], default_allow):
-            with filling_cache(0):
-                self._policies = _AllPolicies(store, default_allow, self._policies)
+        versions, policies = store.upstream_inputs.versions, self.policies(store, default_allow)
         version = versions[part], part == SERVICES and versions[PROTOCOLS], default_allow, store.namespaces.enabled
         if (callees := self._callees.get(part)) is None or callees.version != version:
             with filling_cache(0):
-                callees = self._callees[part] = Callees(store, part, self._policies, version)
+                callees = self._callees[part] = Callees(store, part, policies, version)
         callees.complete(store)
         return callees
 

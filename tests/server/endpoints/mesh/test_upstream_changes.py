@@ -9,7 +9,7 @@ import pytest
 
 from eventloop import child
 from model.store.watches import Watch
-from model.structs.catalog_rpc import ServiceSpecificRequest
+from model.structs.catalog_rpc import UpstreamsRequest
 from model.structs.operator import AssignVirtualIPsRequest
 from server.endpoints.mesh import callees
 from server.fsm import Fsm
@@ -25,8 +25,17 @@ from tests.support.sampling import sample_size
 UPSTREAMS = "Internal.IntentionUpstreams"
 
 
-def observe(server: Any, name: str, namespace: str = "", method: str = UPSTREAMS) -> tuple[Any, Watch]:
-    args = ServiceSpecificRequest(service_name=name, namespace=namespace, token=ROOT)
+def observe(
+    server: Any,
+    name: str,
+    namespace: str = "",
+    method: str = UPSTREAMS,
+    accepts_class: bool = False,
+    caller_class: Any = None,
+) -> tuple[Any, Watch]:
+    args = UpstreamsRequest(
+        service_name=name, namespace=namespace, token=ROOT, accepts_class=accepts_class, caller_class=caller_class
+    )
     return READS[method](server, args, watch := Watch()), watch
 
 
@@ -40,6 +49,7 @@ async def test_no_change_is_missed_and_a_restored_server_agrees(seed: int) -> No
     for namespace in namespaces[1:]:
         await server.raft.propose(create_command(namespace))
     mesh, queries = RandomMesh(seed, namespaces), [("web", at, method) for at in namespaces for method in SHARED_LISTS]
+    queries += [(name, at, UPSTREAMS, True) for name in ("web", "nameless") for at in namespaces]
     seen = {query: observe(server, *query) for query in queries}
     for index in range(100, 300):
         mesh.change(server.store, index)
@@ -49,6 +59,12 @@ async def test_no_change_is_missed_and_a_restored_server_agrees(seed: int) -> No
             server.store.upstream_inputs.cache = None  # No read runs during a real command.
         touched = server.store.journal.commit()
         latest = {query: observe(server, *query) for query in queries}
+        for (name, at, *_), (reply, _) in latest.items():
+            if reply.caller_class is not None:
+                of_class, _ = observe(server, "*", at, caller_class=reply.caller_class)
+                assert rows(of_class) == msgspec.structs.replace(
+                    rows(observe(server, name, at)[0]), caller_class=reply.caller_class
+                )
         if index % 10 == 0:
             live, snapshot = server.fsm, io.BytesIO()
             live.snapshot()(snapshot)
