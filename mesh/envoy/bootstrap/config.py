@@ -577,16 +577,22 @@ def _stats_tags(options: Bootstrap) -> list[dict[str, str]]:
     return [{"tag_name": name, "fixed_value": value} for name, value in custom.items()] + built_in
 
 
+_PASSTHROUGH = "(?:passthrough~)?"
+
+
 def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
     owner = metric_tags.OWNER if options.whole_host else ""
     tags = consul_tags.cluster_tags if options.for_others and not owner else partial(metric_tags.cluster_tags, owner)
     legacy_tags = tags() if options.old_tags else {}
     expressions = {
-        **{f"consul.destination.{name}": regex for name, regex in tags("(?:passthrough~)?").items()},
+        **{f"consul.destination.{name}": regex for name, regex in tags(_PASSTHROUGH).items()},
         **{f"consul.upstream.{name}": regex for name, regex in metric_tags.upstream_tags(owner).items()},
         **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
     }
     if _parse_flag(options.settings, SHORT_TAGS_SETTING):
+        # One of the legacy tags would remove the prefix.
+        short = metric_tags.cluster_tags(owner, _PASSTHROUGH, removes_prefix=options.old_tags)
+        expressions |= {f"consul.destination.{name}": regex for name, regex in short.items()}
         expressions = {name: expressions[name] for name in metric_tags.SHORT_SET}
     source = {
         "service": options.source or options.service,

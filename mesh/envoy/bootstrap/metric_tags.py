@@ -40,11 +40,15 @@ _TRUST_DOMAIN = "(?:[^.]{36}|[^.]+)"
 _PART = "[^.]+"
 
 
-def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
-    """Return expressions by the name of their tag. `prefix` may precede a cluster's name and belongs to no tag."""
+def cluster_tags(owner: str = "", prefix: str = "", removes_prefix: bool = False) -> dict[str, str]:
+    """Return expressions by the name of their tag. `prefix` may precede a cluster's name and belongs to no tag.
+
+    It stays in the metric's name, unless `full_target` `removes_prefix`.
+    """
     start, ns = rf"^cluster\.{owner}", NAMESPACE_PATTERN
     service = f"{start}{_VARIANT}{_SUBSET}{_SERVICE}"
     target = rf"(?:{_PART}\.)??{_PART}\.{ns}\.{_PART}"
+    kept, removed = ("", prefix) if removes_prefix else (prefix, "")
     return {
         "custom_hash": rf"{start}{prefix}((?:({_PART})~)??{_SUBSET}{_SERVICE}\.{ns})\.{_PART}{_END}",
         "service_subset": rf"{start}{_VARIANT}((?:({_SERVICE})\.)??{_SERVICE}\.{ns})\.{_PART}{_END}",
@@ -56,7 +60,7 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
         "routing_type": rf"{service}\.{ns}\.{_PART}\.((?:in|ex)ternal)\.",
         "trust_domain": rf"{service}\.{ns}\.{_PART}{_END}({_TRUST_DOMAIN})\.consul\.",
         "target": rf"{start}{prefix}({target}){_END}",
-        "full_target": rf"{start}{prefix}(({target}{_END}{_TRUST_DOMAIN})\.consul\.)",
+        "full_target": rf"{start}{kept}({removed}({target}{_END}{_TRUST_DOMAIN})\.consul\.)",
     }
 
 

@@ -3,7 +3,6 @@
 from mesh.intentions import WILDCARD
 from mesh.requests import Part
 from mesh.snapshot.dependencies import Dependency
-from mesh.snapshot.draft import Draft
 from model.structs.base import Query
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import CallerClass, IndexedServiceList, ServiceSpecificRequest, UpstreamsRequest
@@ -83,20 +82,3 @@ class IntentionDestinations(_Upstreams, frozen=True):
 
     def extract(self, reply: IndexedServiceList) -> AllowedUpstreams:
         return _extract(reply)
-
-
-def require_allowed(draft: Draft) -> AllowedUpstreams:
-    """Return what a draft's proxy may call; nothing while that is unknown."""
-    name, datacenter, namespace = draft.service.proxy.destination_service_name, draft.datacenter, draft.namespace
-    own = draft.require(IntentionUpstreams(name, datacenter, namespace=namespace)) or AllowedUpstreams()
-    if own.caller_class is None:
-        return own
-    of_class = ClassUpstreams(datacenter, own.caller_class, namespace=namespace)
-    shared = draft.request(of_class)
-    if of_class not in draft.results:
-        draft.missing = True
-        return AllowedUpstreams()
-    if shared is not None and shared.reads_catalog:
-        return shared
-    without_class = IntentionUpstreams(name, datacenter, accepts_class=False, namespace=namespace)
-    return draft.require(without_class) or AllowedUpstreams()

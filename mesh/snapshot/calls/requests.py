@@ -9,7 +9,7 @@ from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
 from mesh.services.upstream_settings import ALL_UPSTREAMS
-from mesh.snapshot.calls.allowed import AllowedUpstreams, IntentionDestinations, require_allowed
+from mesh.snapshot.calls.allowed import AllowedUpstreams, ClassUpstreams, IntentionDestinations, IntentionUpstreams
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
 from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
 from mesh.snapshot.dependencies import Dependency
@@ -42,7 +42,7 @@ def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
 def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
     """Return the shared parts for the result of `describe_calls`; None while anything is missing in the draft."""
     name, namespace = draft.service.proxy.destination_service_name, draft.namespace
-    allowed = require_allowed(draft)
+    allowed = _require_allowed(draft)
     outside = draft.require(IntentionDestinations(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
     hosts = tuple(wanted.egress.value.hosts or ())
     allowed = narrow_upstreams(allowed, hosts, namespace if hosts else "")
@@ -53,6 +53,23 @@ def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
         answers = ((question, _answer(draft, question)) for question in calls.summary.questions)
         wanted = replace(wanted, answers=wanted.answers.union(answers))
     return None
+
+
+def _require_allowed(draft: Draft) -> AllowedUpstreams:
+    """Return what a draft's proxy may call; nothing while that is unknown."""
+    name, datacenter, namespace = draft.service.proxy.destination_service_name, draft.datacenter, draft.namespace
+    own = draft.require(IntentionUpstreams(name, datacenter, namespace=namespace)) or AllowedUpstreams()
+    if own.caller_class is None:
+        return own
+    of_class = ClassUpstreams(datacenter, own.caller_class, namespace=namespace)
+    shared = draft.request(of_class)
+    if of_class not in draft.results:
+        draft.missing = True
+        return AllowedUpstreams()
+    if shared is not None and shared.reads_catalog:
+        return shared
+    without_class = IntentionUpstreams(name, datacenter, accepts_class=False, namespace=namespace)
+    return draft.require(without_class) or AllowedUpstreams()
 
 
 def _answer(draft: Draft, question: Dependency[Any]) -> Any:

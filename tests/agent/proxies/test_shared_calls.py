@@ -124,6 +124,40 @@ async def test_a_changed_instance_costs_one_query_one_section_and_one_resource(a
         assert new[ENDPOINTS].shared is after[0][ENDPOINTS].shared
 
 
+async def test_a_new_service_wakes_one_query_for_all_callers_that_no_rule_names(agent, monkeypatch) -> None:
+    await agent.write(Kind="service-intentions", Name="vault", Sources=[{"Name": "c", "Action": "deny"}])
+    await until_async(lambda: not agent.addresses("c", "vault"))
+    answered, call = [], agent.call
+
+    async def note(method, args):
+        reply = await call(method, args)
+        if method == "Internal.IntentionUpstreams":
+            answered.append(args.service_name)
+        return reply
+
+    monkeypatch.setattr(agent, "call", note)
+    await agent.move("first", "10.0.0.3", *"abc")  # The queries that were waiting have begun without the note.
+    answered.clear()
+    await agent.move("second", "10.0.0.4", *"abc")
+    assert set(answered) == {"*", "c"}
+    assert agent.addresses("a", "vault") and not agent.addresses("c", "vault")
+
+
+async def test_proxies_ask_for_themselves_if_an_older_server_gets_the_query_of_their_class(agent, monkeypatch) -> None:
+    call = agent.call
+
+    async def forget_class(method, args):
+        if getattr(args, "caller_class", None) is None:
+            return await call(method, args)
+        reply = await call(method, msgspec.structs.replace(args, caller_class=None))
+        return msgspec.structs.replace(reply, services=[])
+
+    monkeypatch.setattr(agent, "call", forget_class)
+    agent.snapshots.refresh()
+    await agent.move("new", "10.0.0.3", *"abc")
+    assert all(agent.addresses(caller, "web") for caller in "abc")
+
+
 @pytest.mark.parametrize("version", ["1.27.0", "1.40.0"])
 async def test_shared_and_own_resources_are_those_of_the_whole_snapshot(agent, version) -> None:
     translate = pytest.importorskip("mesh.envoy.translate", reason="needs the extra `envoy`")
@@ -231,7 +265,7 @@ async def test_services_that_are_created_together_cost_one_outline_and_delay_no_
         await until_async(
             lambda name=name: (
                 all(repr(name) in repr(composer.followed[key].last_answer) for key in composer._held)
-                and len(composer._held) == 3
+                and len(composer._held) == 1
             )
         )
     await until_async(has_denial)

@@ -74,3 +74,10 @@ PLAIN, REDIRECTED = {STATUS: "injected"}, {STATUS: "injected", TRANSPARENT_STATU
 )
 def test_reinstalling_changes_nothing_for_existing_pods(present: list[dict[str, str]], expected: bool) -> None:
     assert can_default_to_transparent(Pod(Metadata(annotations=annotations)) for annotations in present) == expected
+
+
+@pytest.mark.parametrize("has_short_tags", [False, True])
+def test_a_sidecar_gets_the_installations_default_for_metric_tags(has_short_tags) -> None:
+    injection = msgspec.structs.replace(NEW, has_short_tags=has_short_tags)
+    containers = inject(pod(connect_inject="true"), injection)["spec"]["initContainers"]
+    assert sum("-short-stats-tags" in container.get("args", ()) for container in containers) == has_short_tags

@@ -4,19 +4,24 @@ import re
 
 import pytest
 
-from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
+from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
 from tests.mesh.snapshot.world import TRUST
 
 END = f"{TRUST}.upstream_cx_total"
 
 
 def tags_of(
-    metric: str, whole_host: bool = False, old: bool = False, for_others: bool = False, hosts_namespaces: bool = False
+    metric: str,
+    whole_host: bool = False,
+    old: bool = False,
+    for_others: bool = False,
+    hosts_namespaces: bool = False,
+    **settings,
 ) -> tuple[str, dict[str, str]]:
     """What is left of a metric's name, and the tags found in it."""
     agent = Address("127.0.0.1", 1)
     wanted = Bootstrap("shop-sidecar-proxy", "shop", "dc1", agent, agent, whole_host=whole_host, old_tags=old)
-    wanted = wanted._replace(for_others=for_others, hosts_namespaces=hosts_namespaces)
+    wanted = wanted._replace(for_others=for_others, hosts_namespaces=hosts_namespaces, settings=settings)
     found, taken = {}, set()
     for tag in compose_bootstrap(wanted)["stats_config"]["stats_tags"]:
         match = re.search(tag.get("regex", "$^"), metric)
@@ -130,3 +135,31 @@ def test_other_clusters_have_no_tags(name: str) -> None:
 )
 def test_the_printed_expressions_extract_the_same_tags(name: str, old: bool) -> None:
     assert tags_of(name, old=old, for_others=True) == tags_of(name, old=old)
+
+
+@pytest.mark.parametrize("whole_host", [False, True])
+def test_envoy_can_sort_every_expression_by_its_first_word(whole_host) -> None:
+    agent = Address("127.0.0.1", 1)
+    tags = compose_bootstrap(Bootstrap("p", "shop", "dc1", agent, agent, whole_host=whole_host))["stats_config"]
+    assert all(re.match(r"\^\w+\\\.", tag["regex"]) for tag in tags["stats_tags"] if "regex" in tag)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        f"cluster.failover-target~v1.web.default.dc2.internal.{END}",
+        f"cluster.passthrough~web.default.dc1.internal.{END}",
+        f"cluster.web.prod.east.external.{END}",
+        "tcp.upstream.web.default.default.dc1.downstream_cx_total",
+        "http.upstream_peered.web.default.east.downstream_cx_total",
+    ],
+)
+def test_the_short_set_leaves_the_same_names_and_some_of_the_same_tags(name: str) -> None:
+    (left, tags), (all_left, all_tags) = tags_of(name, old=True, envoy_short_stats_tags="true"), tags_of(name, old=True)
+    assert left == all_left and tags.items() <= all_tags.items()
+    assert len(tags) == (3 if name.startswith("cluster") else 1)
+
+
+def test_a_flag_that_is_no_boolean_is_refused() -> None:
+    with pytest.raises(BootstrapError, match="envoy_short_stats_tags: must be true or false, not 'short'"):
+        tags_of("", envoy_short_stats_tags="short")

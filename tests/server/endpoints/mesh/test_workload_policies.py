@@ -10,7 +10,7 @@ from mesh.services.labels import ACCOUNT
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.store.watches import Watch
 from model.structs.acl import ACLAuthMethod, ACLAuthMethodBatchSetRequest, ACLTokenBatchSetRequest
-from model.structs.catalog_rpc import ServiceSpecificRequest
+from model.structs.catalog_rpc import UpstreamsRequest
 from model.structs.intentions import (
     IntentionMatchEntry,
     IntentionQueryCheck,
@@ -135,7 +135,7 @@ async def test_a_change_wakes_only_the_proxies_that_it_may_concern(server: AclSe
         for namespace in ("default", "shop", "lab"):
             args = IntentionQueryRequest(match=match_query(namespace, "web"), token=ROOT, enforces_policies=True)
             READS["Intention.Match"](server, args, watches[namespace, "in"])  # type: ignore[arg-type]
-            upstreams = ServiceSpecificRequest(service_name="web", namespace=namespace, token=ROOT)
+            upstreams = UpstreamsRequest(service_name="web", namespace=namespace, token=ROOT)
             READS["Internal.IntentionUpstreams"](server, upstreams, watches[namespace, "out"])  # type: ignore[arg-type]
         server.store.config_entries.put(server.raft.index + 1, decoded(raw))
         touched = server.store.journal.commit()
