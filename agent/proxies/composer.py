@@ -6,6 +6,7 @@ which on a client agent may subscribe to a view, or else another composition.
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Set
 from dataclasses import dataclass
 from functools import partial
@@ -75,13 +76,17 @@ class Source(Protocol):
 class Follower:
     """A composition, and the dependencies that it follows with a token."""
 
-    __slots__ = ("changed", "compose", "missing", "sources", "subject", "timer", "token")
+    __slots__ = ("changed", "compose", "is_shared", "missing", "sources", "subject", "timer", "token")
 
-    def __init__(self, subject: object, compose: Callable[[], Awaitable[None]], token: Token = "") -> None:
+    def __init__(
+        self, subject: object, compose: Callable[[], Awaitable[None]], token: Token = "", is_shared: bool = False
+    ) -> None:
         self.subject = subject
         """What it composes, for the log."""
         self.compose = compose
         self.token = token
+        self.is_shared = is_shared
+        """Whether others depend on it. It then runs before them, or each would be composed in vain first."""
         self.sources: dict[Dependency[Any], Followed] = {}
         self.changed: set[Dependency[Any]] = set()
         """The dependencies with new results. It clears this itself."""
@@ -125,7 +130,7 @@ class Composer:
         self.followed: dict[tuple[Dependency[Any], Token], Followed] = {}
         self._answers: dict[Token, Results] = {}
         """Those of all common dependencies that have one."""
-        self._pending: dict[Follower, None] = {}
+        self._pending = OrderedDict[Follower, None]()
         self._running: Follower | None = None
         self._tasks = Tasks(log)
         self.task: asyncio.Task[None] | None = None
@@ -145,6 +150,8 @@ class Composer:
         if self._is_stopped:
             return
         self._pending[follower] = None
+        if follower.is_shared:
+            self._pending.move_to_end(follower, last=False)
         if self.task is None or self.task.done():
             self.task = self._tasks.run("composing the snapshots of proxies", self._compose_all())
 
@@ -165,8 +172,7 @@ class Composer:
             await asyncio.sleep(0)  # More replies may arrive in this iteration of the event loop.
             slices = Slices()
             while self._pending and not slices.is_over:
-                follower = next(iter(self._pending))
-                del self._pending[follower]
+                follower, _ = self._pending.popitem(last=False)
                 self._stop_waiting(follower)
                 self._running = follower
                 try:

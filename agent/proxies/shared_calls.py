@@ -38,7 +38,7 @@ class CallsSource:
         self._last = CallsComposition()
         self._unanswered: Set[Dependency[Any]] = frozenset()
         """The followed dependencies that have never had a reply."""
-        self.follower: Follower | None = Follower(wanted, self._compose, token)
+        self.follower: Follower | None = Follower(wanted, self._compose, token, is_shared=True)
         composer.compose_soon(self.follower)
 
     def refresh_now(self) -> None:

@@ -54,6 +54,8 @@ DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
 UPDATE_RATE, MAX_UPDATE_INTERVAL = 600, 1.0
 """Proxies a second that get shared changes while those keep coming, and the most seconds that this delays one."""
+_SHARED = (SharedCalls, ClassUpstreams)
+"""The dependencies of a proxy that another proxy's token may follow."""
 
 
 class ProxyRegistry(Protocol):
@@ -348,7 +350,7 @@ class ProxySnapshots:
         elif standing is Standing.REFUSED:  # Its own queries go on, since the token may get its rights back.
             handle.set_query_access(access)
             self._follow_calls(handle, frozenset())
-            own = {item for item in handle.follower.sources if not isinstance(item, SharedCalls | ClassUpstreams)}
+            own = {item for item in handle.follower.sources if not isinstance(item, _SHARED)}
             self._composer.release(handle.follower, own)
         elif proxy[0].namespace:
             await self._test_token(proxy, handle)
@@ -496,7 +498,7 @@ class ProxySnapshots:
 
     def _follow_calls(self, handle: ProxySnapshotHandle, dependencies: Set[Dependency[Any]]) -> None:
         """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
-        shared = [item for item in dependencies if isinstance(item, SharedCalls | ClassUpstreams)]
+        shared = [item for item in dependencies if isinstance(item, _SHARED)]
         calls = {item for item in shared if isinstance(item, SharedCalls)}
         reader = handle.follower.token if any(map(_takes_any_reader, shared)) else None
         if reader != handle.reader:
@@ -526,7 +528,7 @@ class ProxySnapshots:
                 self._composer.compose_soon(handle.follower)
 
     def _choose_token(self, dependency: Dependency[Any], follower: Follower) -> Token:
-        if isinstance(dependency, SharedCalls | ClassUpstreams):
+        if isinstance(dependency, _SHARED):
             return None if _takes_any_reader(dependency) else follower.token
         handle = self._by_follower.get(follower)
         own = handle.own_token if handle is not None else None

@@ -113,6 +113,15 @@ ALERTS = (
         "warning",
     ),
     Alert(
+        "LictorFirstCallsFail",
+        'increase(envoy_tcp_downstream_cx_no_route{envoy_tcp_prefix="first_call"}[10m]) > 0 or '
+        'increase(envoy_cluster_upstream_cx_connect_attempts_exceeded{envoy_cluster_name="first_call"}[10m]) > 0',
+        "1m",
+        "A proxy of $consul_source_service could not load a service that was dialed for the first time",
+        "It has reached no agent, or lacks CPU time. `lictor connect status` shows it. Declare the upstream.",
+        "warning",
+    ),
+    Alert(
         "LictorServiceFailing",
         f"max by (dc, destination, destination_namespace) "
         f"({_BY_REPORTER} ({_ERRORS}) / {_BY_REPORTER} ({_REQUESTS} > 0 or {_CONNECTIONS} > 0)) > 0.05",

@@ -2,16 +2,19 @@
 
 import contextlib
 import http.client
+import re
 import signal
 import socket
 import ssl
 import struct
 import subprocess
 import time
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from agent.telemetry.alerts import ALERTS
 from tests.mesh.envoy.apps import HOST, Collector, TcpApp, envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
@@ -180,6 +183,23 @@ def test_calls_outlast_a_restart_of_the_agent(mesh):
                 time.sleep(2 * DRAIN_SECONDS + 3)
                 assert all(map(echoes, (earlier, again, declared, held)))
     assert list_loaded(mesh) == {"db", "cache", "queue"}
+
+
+def test_a_first_call_without_an_agent_is_closed_and_counted_for_the_alert(mesh):
+    serve_tcp(mesh, "db")
+    start_caller(mesh)
+    db = address_of(mesh, "db")
+    mesh.agent.stop(signal.SIGKILL)
+    with pytest.raises(ConnectionError):
+        connect(db)
+    mesh.agent.start()
+    until(lambda: connect(db).close() is None, logs=mesh.logs)
+    with urllib.request.urlopen(f"http://{HOST}:{mesh.admin['shop']}/stats/prometheus", timeout=20) as response:
+        text = response.read().decode()
+    (query,) = (alert.query for alert in ALERTS if alert.name == "LictorFirstCallsFail")
+    series = re.findall(r"(\w+){(.*?)}", query)
+    counts = [int(re.search(rf"{name}{{[^}}]*{label}[^}}]*}} (\d+)", text)[1]) for name, label in series]
+    assert counts[0] > 0 and counts[1] == 0
 
 
 def test_a_denied_service_is_unloaded_and_comes_back(mesh):
