@@ -14,7 +14,7 @@ from mesh.envoy import detection, pod_addresses, pod_directory
 from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.http.route_filters import CORS
 from mesh.envoy.messages import Message, change_messages, unpack
-from mesh.envoy.versions import Release, describe_requirement
+from mesh.envoy.versions import ADDRESS_TABLES, Release, describe_requirement
 
 
 class _Change(NamedTuple):
@@ -219,7 +219,9 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
         ),
     ),
     "envoy.config.listener.v3.Listener": (
-        _Change((1, 38), "calling a Pod's own address", _find_pod_filters, _remove_pod_filters, is_equivalent=False),
+        _Change(
+            ADDRESS_TABLES, "calling a Pod's own address", _find_pod_filters, _remove_pod_filters, is_equivalent=False
+        ),
         _Change(
             (1, 28),
             _UDP,

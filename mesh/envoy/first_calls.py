@@ -18,13 +18,13 @@ from mesh import naming
 from mesh.envoy import inspection, pod_directory
 from mesh.envoy.pod_directory import service_key
 from mesh.envoy.resource import Resource
-from mesh.envoy.versions import CLOSE_DELAY, describe_requirement, wants_first_calls
+from mesh.envoy.versions import ADDRESS_TABLES, describe_requirement, parse_release, wants_first_calls
 from mesh.snapshot.calls.shared_parts import CalledService, Outline
 from mesh.snapshot.parts import Endpoint, FilterChain, Listener, NameServer, Snapshot
 from model.budget import charge
 
 UNSUPPORTED = (
-    describe_requirement("envoy_load_on_first_call", CLOSE_DELAY)
+    describe_requirement("envoy_load_on_first_call", ADDRESS_TABLES)
     + " with WebAssembly, and `-envoy-version` with `-bootstrap`: all services are loaded"
 )
 _REFUSING_STATS = (naming.UNKNOWN_STATS, naming.FORBIDDEN_ROUTES, naming.BARRED_STATS)
@@ -33,7 +33,9 @@ _CLUSTER_NAME = re.compile(r"[\w.~-]+")
 
 def is_used(envoy_version: str) -> bool:
     """Return whether an Envoy loads services when they are first dialed."""
-    return wants_first_calls(envoy_version) and inspection.is_used(envoy_version)
+    if not wants_first_calls(envoy_version):
+        return False
+    return parse_release(envoy_version) >= ADDRESS_TABLES and inspection.is_used(envoy_version)
 
 
 def address_callee(service: str) -> str:
@@ -149,6 +151,8 @@ class Division:
         """Return the same outline for equal parts, so that its translation outlasts changes of other services."""
         routes = {name: self._routes[name] for name in route_names}
         clusters = {name: self._clusters[name] for name in cluster_names}
+        # Of two services' clusters with the same name, the outline has one, with the members of that one.
+        clusters |= {name: self._clusters[name] for cluster in clusters.values() for name in cluster.failover}
         key = listeners, tuple(routes.values()), tuple(clusters.values()), name_servers
         return _OUTLINES.setdefault(key, Outline(listeners, routes, clusters, name_servers))
 

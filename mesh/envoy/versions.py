@@ -19,6 +19,8 @@ RETIRED_CHAINS: Release = (1, 37)
 """The first release in which a filter can ask its caller to reconnect; see `mesh.envoy.retention`."""
 CLOSE_DELAY: Release = (1, 38)
 """The oldest release that gets `mesh.envoy.close_delay`; a Pod needs it anyway."""
+ADDRESS_TABLES: Release = (1, 40)
+"""The first release whose formatters can build strings in CEL, as `mesh.envoy.pod_directory` needs."""
 INTERNAL_RESETS: Release = (1, 40)
 """From this release on, closing a connection of an internal listener resets it."""
 WASM_RUNTIME = "envoy.wasm.runtime.v8"

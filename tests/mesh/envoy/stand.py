@@ -15,7 +15,7 @@ from cryptography import x509
 
 from mesh.envoy.bootstrap.config import enable_internal_listeners
 from mesh.envoy.translate import translate_snapshot
-from mesh.envoy.versions import CLOSE_DELAY, INTERNAL_LISTENERS, MIN_RELEASE, TESTED_VERSION
+from mesh.envoy.versions import ADDRESS_TABLES, INTERNAL_LISTENERS, MIN_RELEASE, TESTED_VERSION
 from mesh.identity import certificates
 from mesh.naming import ServiceIdentity
 from mesh.services.pod_addresses import has_pod_address
@@ -121,7 +121,7 @@ class Stand(World):
             snapshot = shared.whole()
             if self.loads_on_first_call and isinstance(shared, TransparentSnapshot):
                 resources = translate_dialed(shared, list_all_keys(shared)).resources
-                unknown = unknown_fields(resources, CLOSE_DELAY)
+                unknown = unknown_fields(resources, ADDRESS_TABLES)
                 assert not unknown, f"see fields.py: {sorted(unknown)}"
                 self.plane.set(name, resources)
                 continue

@@ -102,7 +102,7 @@ def test_an_envoy_gets_no_field_of_a_later_release(minor: int) -> None:
 
 
 def test_the_snapshot_has_every_field_of_later_releases() -> None:
-    only_for_first_calls = ("backoff_options", "FilterStateInput", "FilterStateInput.key")  # That form needs 1.38.
+    only_for_first_calls = ("backoff_options", "FilterStateInput", "FilterStateInput.key")  # That form needs 1.40.
     later = {name for name, release in RELEASES.items() if release > MIN_RELEASE}
     assert {name for name in later if not name.endswith(only_for_first_calls)} <= sent_fields(translate(40)[0])
 

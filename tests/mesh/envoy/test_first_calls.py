@@ -122,7 +122,7 @@ async def test_what_a_policy_names_or_a_script_calls_is_loaded_unasked():
 async def test_an_envoy_that_is_too_old_gets_all_services_and_a_problem():
     world = await make_world()
     snapshot = await world.compose_shared(await world.sidecar("shop", Mode="transparent"))
-    combined = translate_dialed(snapshot, (), version=f"1.37.0+{INTERNAL_LISTENERS}+{FIRST_CALLS}")
+    combined = translate_dialed(snapshot, (), version=f"1.39.0+{INTERNAL_LISTENERS}+{FIRST_CALLS}")
     assert list_services(combined.resources) >= {"web", "api", "db"} and combined.problems == (first_calls.UNSUPPORTED,)
 
 
@@ -173,3 +173,12 @@ def test_an_envoy_cannot_make_its_agent_remember_keys_without_end():
     dial(callees, known=range(MAX_KEYS + 5))
     dial(callees, MAX_KEYS + 9)
     assert len(callees.dialed.loaded) == MAX_KEYS and not callees.needs_round
+
+
+@pytest.mark.parametrize(("minor", "has_tables"), [(39, False), (40, True)])
+async def test_only_an_envoy_that_can_read_the_tables_of_pods_waits_for_them(minor, has_tables):
+    world, problems = World(), []
+    caller = await add_pod(world, "shop", "10.1.0.1", {"shop": []})
+    resources = translate_snapshot(await world.compose(caller.main, caller), problems.append, f"1.{minor}.0")
+    assert (b"lictor.pod.table" in resources[LISTENER][OUTBOUND].encoded) == has_tables
+    assert any("calling a Pod's own address needs Envoy 1.40" in text for text in problems) != has_tables
