@@ -43,3 +43,11 @@ def test_a_cron_job_calls_a_service_and_completes(namespace):
     assert conditions[0]["reason"] == "CompletionsReached", namespace.describe()
     namespace.expect(lambda: namespace.get("jobs")[0]["status"]["conditions"][-1]["type"], "Complete")
     namespace.expect_counted("web", 2, source="default")
+
+
+@pytest.mark.parametrize("mode", ["sidecar"])
+def test_a_new_installation_that_replaces_istio_has_the_short_set_of_tags(namespace):
+    namespace.add_client()
+    namespace.expect_ready(1)
+    bootstrap = namespace.run("client", "curl --silent --noproxy '*' 127.0.0.1:19000/config_dump")
+    assert "consul.destination.service" in bootstrap and "consul.destination.datacenter" not in bootstrap
