@@ -76,7 +76,7 @@ class Source(Protocol):
 class Follower:
     """A composition, and the dependencies that it follows with a token."""
 
-    __slots__ = ("changed", "compose", "is_shared", "missing", "sources", "subject", "timer", "token")
+    __slots__ = ("changed", "compose", "inner", "is_shared", "missing", "sources", "subject", "timer", "token")
 
     def __init__(
         self, subject: object, compose: Callable[[], Awaitable[None]], token: Token = "", is_shared: bool = False
@@ -88,6 +88,8 @@ class Follower:
         self.is_shared = is_shared
         """Whether others depend on it. It then runs before them, or each would be composed in vain first."""
         self.sources: dict[Dependency[Any], Followed] = {}
+        self.inner: dict[Dependency[Any], Follower] = {}
+        """The compositions among its sources."""
         self.changed: set[Dependency[Any]] = set()
         """The dependencies with new results. It clears this itself."""
         self.missing = 0
@@ -184,8 +186,7 @@ class Composer:
 
     def is_busy(self, follower: Follower) -> bool:
         """Return whether a composition, or one that it depends on, has yet to take in some reply."""
-        inner = filter(None, (item.source.follower for item in follower.sources.values()))
-        return any(map(self._has_news, (follower, *inner)))
+        return self._has_news(follower) or any(map(self.is_busy, follower.inner.values()))
 
     def _has_news(self, follower: Follower) -> bool:
         if follower.changed or follower.missing or follower in self._pending or follower is self._running:
@@ -265,6 +266,8 @@ class Composer:
                 followed.source.on_change.append(partial(self._on_change, dependency, token))
             followed.followers[follower] = None
             follower.sources[dependency] = followed
+            if followed.source.follower is not None:
+                follower.inner[dependency] = followed.source.follower
 
     def read(self, follower: Follower, dependencies: Iterable[Dependency[Any]]) -> Results:
         """Return the results of some followed dependencies, except those that are still awaited."""
@@ -301,6 +304,7 @@ class Composer:
         """Stop following all but some dependencies, and close the sources that become unused."""
         for dependency in follower.sources.keys() - kept:
             followed = follower.sources.pop(dependency)
+            follower.inner.pop(dependency, None)
             source, token, followers = followed.source, followed.token, followed.followers
             del followers[follower]
             if not followers and self.followed.pop((dependency, token), None) is not None:

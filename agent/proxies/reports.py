@@ -249,7 +249,9 @@ class ProxyInspector:
 def _lacks_route(snapshot: TransparentSnapshot, label: str) -> bool:
     prefix = naming.upstream_stats(ServiceRef(*naming.split_label(label)), snapshot.datacenter).lower()
     chains = (chain for listener in snapshot.calls.outline.listeners for chain in listener.chains)
-    cluster = snapshot.calls.summary.clusters.get(label)
+    cluster = next(
+        (name for name, item in snapshot.calls.outline.clusters.items() if item.service_label == label), None
+    )
     # Another service's route may name one that the token cannot read, whose cluster stays empty.
     has_cluster = cluster is not None and snapshot.calls.endpoints.get(cluster) != ()
     return not has_cluster and all(chain.stat_prefix.lower() != prefix for chain in chains)

@@ -21,7 +21,7 @@ from agent.proxies.node_agents import ListMembers
 from agent.proxies.own_token import OwnToken
 from agent.proxies.queries import Queries
 from agent.proxies.saved_paths import ProxyKey, SavedPaths
-from agent.proxies.shared_calls import CallsSource
+from agent.proxies.shared_calls import ClassCalls, ComposedCalls
 from agent.proxies.snapshot_handle import Origin, ProxySnapshotHandle, StandIn, compose_or_offload
 from agent.proxies.states import FEEDS, Access, Feed, Registered, Standing, find_standing
 from agent.security.leaf_certificates import LeafCertificates
@@ -29,7 +29,7 @@ from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import Slices
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
-from mesh.snapshot.calls.allowed import ClassUpstreams, IntentionUpstreams
+from mesh.snapshot.calls.allowed import IntentionUpstreams
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
 from mesh.snapshot.dependencies import Dependency, Identity, Intentions
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration
@@ -54,8 +54,6 @@ DEREGISTERED_TTL = 10.0
 """The same for a proxy that is no longer registered; enough for it to reconnect."""
 UPDATE_RATE, MAX_UPDATE_INTERVAL = 600, 1.0
 """Proxies a second that get shared changes while those keep coming, and the most seconds that this delays one."""
-_SHARED = (SharedCalls, ClassUpstreams)
-"""The dependencies of a proxy that another proxy's token may follow."""
 
 
 class ProxyRegistry(Protocol):
@@ -350,7 +348,7 @@ class ProxySnapshots:
         elif standing is Standing.REFUSED:  # Its own queries go on, since the token may get its rights back.
             handle.set_query_access(access)
             self._follow_calls(handle, frozenset())
-            own = {item for item in handle.follower.sources if not isinstance(item, _SHARED)}
+            own = {item for item in handle.follower.sources if not isinstance(item, SharedCalls)}
             self._composer.release(handle.follower, own)
         elif proxy[0].namespace:
             await self._test_token(proxy, handle)
@@ -420,7 +418,7 @@ class ProxySnapshots:
             handle.own_part = composition.own
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
-            self._follow_calls(handle, composition.dependencies)
+            self._follow_calls(handle, {item for item in composition.dependencies if isinstance(item, SharedCalls)})
             missing = composition.dependencies - answers.keys()
             await self._composer.follow(follower, missing)
             if self._handles.get(proxy) is not handle or handle.version != version:  # Withdrawn or registered anew.
@@ -496,11 +494,9 @@ class ProxySnapshots:
         self._follow_calls(handle, frozenset())
         self._composer.release(handle.follower)
 
-    def _follow_calls(self, handle: ProxySnapshotHandle, dependencies: Set[Dependency[Any]]) -> None:
+    def _follow_calls(self, handle: ProxySnapshotHandle, calls: Set[SharedCalls]) -> None:
         """Note the shared parts that a proxy may get from now on; its token may then make their queries."""
-        shared = [item for item in dependencies if isinstance(item, _SHARED)]
-        calls = {item for item in shared if isinstance(item, SharedCalls)}
-        reader = handle.follower.token if any(map(_takes_any_reader, shared)) else None
+        reader = handle.follower.token if any(item.allowed.reads_catalog for item in calls) else None
         if reader != handle.reader:
             if reader is not None:
                 self._readers.add(reader)
@@ -528,15 +524,16 @@ class ProxySnapshots:
                 self._composer.compose_soon(handle.follower)
 
     def _choose_token(self, dependency: Dependency[Any], follower: Follower) -> Token:
-        if isinstance(dependency, _SHARED):
-            return None if _takes_any_reader(dependency) else follower.token
+        if isinstance(dependency, SharedCalls):
+            return None if dependency.allowed.reads_catalog else follower.token
         handle = self._by_follower.get(follower)
         own = handle.own_token if handle is not None else None
         return own.secret if own is not None and own.sees_more(dependency, self._cluster.datacenter) else follower.token
 
     def _open_source(self, dependency: Dependency[Any], token: Token) -> Source:
         if isinstance(dependency, SharedCalls):
-            return CallsSource(self._composer, dependency, token, partial(self._pass_on, dependency, token))
+            source_class = ComposedCalls if dependency.allowed.caller_class is None else ClassCalls
+            return source_class(self._composer, dependency, token, partial(self._pass_on, dependency, token))
         return self._queries.start(dependency, token)
 
     def _update_interval(self) -> float:
@@ -547,7 +544,9 @@ class ProxySnapshots:
         followed, slices = self._composer.followed.get((wanted, token)), Slices()
         for follower in list(followed.followers) if followed is not None else ():
             handle = self._by_follower.get(follower)
-            if handle is not None and isinstance(snapshot := handle.snapshot, TransparentSnapshot):
+            if follower.is_shared:
+                self._composer.compose_soon(follower)
+            elif handle is not None and isinstance(snapshot := handle.snapshot, TransparentSnapshot):
                 is_settled = not follower.changed and handle.reader not in self._readers.doubted
                 if snapshot.calls is previous and wanted in handle.calls and is_settled:
                     if handle.origin is not None:
@@ -564,11 +563,6 @@ def list_refused_rules(follower: Follower) -> Iterator[tuple[Dependency[Any], So
     for dependency, followed in follower.sources.items():
         if type(dependency) is Intentions and isinstance(followed.source.error, AccessDenied):
             yield dependency, followed.source
-
-
-def _takes_any_reader(dependency: SharedCalls | ClassUpstreams) -> bool:
-    """Return whether a dependency is the same for all tokens that read the whole catalog."""
-    return isinstance(dependency, ClassUpstreams) or dependency.allowed.reads_catalog
 
 
 def _has_lost_token(follower: Follower) -> bool:

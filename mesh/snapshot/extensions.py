@@ -277,8 +277,10 @@ def _find_cluster(draft: Draft, service: str) -> str:
     """Return the name of a proxy's first cluster for the service with a label, or of one that it leads to, or ""."""
     own = next((item.name for item in draft.clusters.values() if item.service_label == service), "")
     own = own or next((item.name for item in _list_upstream_clusters(draft, service)), "")
-    calls = require_calls(draft, draft.wanted_calls) if draft.wanted_calls is not None and not own else None
-    return own if calls is None else calls.summary.clusters.get(service, "")
+    if own or draft.wanted_calls is None:
+        return own
+    calls = require_calls(draft, draft.wanted_calls, accepts_class=False)
+    return calls.summary.clusters.get(service, "") if calls is not None else ""
 
 
 def _list_upstream_clusters(draft: Draft, service: str, with_queries: bool = True) -> Iterator[Cluster]:

@@ -9,12 +9,13 @@ from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
 from mesh.services.upstream_settings import ALL_UPSTREAMS
-from mesh.snapshot.calls.allowed import AllowedUpstreams, ClassUpstreams, IntentionDestinations, IntentionUpstreams
+from mesh.snapshot.calls.allowed import AllowedUpstreams, IntentionDestinations, IntentionUpstreams
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
 from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.egress.scope import effective_egress, narrow_upstreams
+from model.namespaces import Stored
 from model.structs.catalog import Upstream
 
 _CALLING_KEYS = ("envoy_dns_discovery_type", "local_idle_timeout_ms", "max_request_headers_kb", "xds_fetch_timeout_ms")
@@ -39,37 +40,29 @@ def describe_calls(draft: Draft, trust_domain: str) -> SharedCalls:
     )
 
 
-def require_calls(draft: Draft, wanted: SharedCalls) -> Calls | None:
+def require_calls(draft: Draft, wanted: SharedCalls, accepts_class: bool = True) -> Calls | None:
     """Return the shared parts for the result of `describe_calls`; None while anything is missing in the draft."""
-    name, namespace = draft.service.proxy.destination_service_name, draft.namespace
-    allowed = _require_allowed(draft)
-    outside = draft.require(IntentionDestinations(name, draft.datacenter, namespace=namespace)) or AllowedUpstreams()
-    hosts = tuple(wanted.egress.value.hosts or ())
-    allowed = narrow_upstreams(allowed, hosts, namespace if hosts else "")
-    wanted = replace(wanted, allowed=allowed, destinations=outside.services)
+    name, datacenter, namespace = draft.service.proxy.destination_service_name, draft.datacenter, draft.namespace
+    allowed = draft.require(IntentionUpstreams(name, datacenter, accepts_class, namespace=namespace))
+    outside = draft.require(IntentionDestinations(name, datacenter, namespace=namespace)) or AllowedUpstreams()
+    asked = with_allowed(replace(wanted, destinations=outside.services), allowed or AllowedUpstreams(), namespace)
     while not draft.missing:  # With other fields, the parts would be composed in vain.
-        if (calls := draft.require(intern(wanted))) is None or not calls.summary.questions:
+        calls = draft.require(intern(asked))
+        if calls is not None and calls.summary.lacks_class:
+            return require_calls(draft, wanted, accepts_class=False)
+        if calls is None or not calls.summary.questions:
             return calls
         answers = ((question, _answer(draft, question)) for question in calls.summary.questions)
-        wanted = replace(wanted, answers=wanted.answers.union(answers))
+        asked = replace(asked, answers=asked.answers.union(answers))
     return None
 
 
-def _require_allowed(draft: Draft) -> AllowedUpstreams:
-    """Return what a draft's proxy may call; nothing while that is unknown."""
-    name, datacenter, namespace = draft.service.proxy.destination_service_name, draft.datacenter, draft.namespace
-    own = draft.require(IntentionUpstreams(name, datacenter, namespace=namespace)) or AllowedUpstreams()
-    if own.caller_class is None:
-        return own
-    of_class = ClassUpstreams(datacenter, own.caller_class, namespace=namespace)
-    shared = draft.request(of_class)
-    if of_class not in draft.results:
-        draft.missing = True
-        return AllowedUpstreams()
-    if shared is not None and shared.reads_catalog:
-        return shared
-    without_class = IntentionUpstreams(name, datacenter, accepts_class=False, namespace=namespace)
-    return draft.require(without_class) or AllowedUpstreams()
+def with_allowed(wanted: SharedCalls, allowed: AllowedUpstreams, namespace: Stored) -> SharedCalls:
+    """Return the dependency of callers in a namespace that may call some services, or have a class."""
+    if allowed.caller_class is not None:
+        return replace(wanted, allowed=allowed, namespace=namespace)
+    hosts = tuple(wanted.egress.value.hosts or ())
+    return replace(wanted, allowed=narrow_upstreams(allowed, hosts, namespace if hosts else ""), namespace="")
 
 
 def _answer(draft: Draft, question: Dependency[Any]) -> Any:

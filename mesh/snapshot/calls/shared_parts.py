@@ -72,6 +72,8 @@ class Summary(NamedTuple):
     """The name of the first cluster of each service, by its label."""
     by_node: tuple[Cluster, ...] = ()
     """The clusters whose endpoints each proxy chooses itself."""
+    lacks_class: bool = False
+    """Whether there are no parts because the servers do not say what the class of callers may call."""
 
 
 class CalledService(Part, frozen=True):
@@ -112,6 +114,9 @@ class SharedCalls(Dependency[Calls], frozen=True):
 
     `upstreams` are those of the registration that may have virtual addresses, `destinations` the allowed services for
     addresses outside the mesh, and `answers` those to earlier `Summary.questions`.
+
+    If `allowed` has only a class, which is in `namespace`, they are the parts for whatever that class may call, and
+    their summary lacks the `clusters`. A proxy then needs no new composition when services come and go.
     """
 
     profile: CallerProfile
@@ -122,6 +127,8 @@ class SharedCalls(Dependency[Calls], frozen=True):
     answers: frozenset[tuple[Dependency[Any], Any]] = frozenset()
 
     def __str__(self) -> str:
+        if self.allowed.caller_class is not None:
+            return "the calls of a class"
         return f"the calls to {len(self.allowed.services)} services"
 
 

@@ -138,8 +138,12 @@ async def test_a_new_service_wakes_one_query_for_all_callers_that_no_rule_names(
     monkeypatch.setattr(agent, "call", note)
     await agent.move("first", "10.0.0.3", *"abc")  # The queries that were waiting have begun without the note.
     answered.clear()
+    composed, compose = set(), snapshot_handle.compose
+    monkeypatch.setattr(
+        snapshot_handle, "compose", lambda own, *rest: composed.add(own.service.id) or compose(own, *rest)
+    )
     await agent.move("second", "10.0.0.4", *"abc")
-    assert set(answered) == {"*", "c"}
+    assert set(answered) == {"*", "c"} and composed == {"c-sidecar-proxy"}
     assert agent.addresses("a", "vault") and not agent.addresses("c", "vault")
 
 

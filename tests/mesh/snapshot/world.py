@@ -12,6 +12,8 @@ from mesh.documents.translation import translate
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.snapshot.calls import sections
+from mesh.snapshot.calls.allowed import ClassUpstreams
+from mesh.snapshot.calls.requests import with_allowed
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls
 from mesh.snapshot.calls.transparent import CallsComposition, compose_calls
 from mesh.snapshot.compose import compose
@@ -190,6 +192,9 @@ class World:
 
     async def _compose_calls(self, wanted: SharedCalls) -> Calls:
         """Compose shared parts from nothing, and check that an update of the last ones has the same result."""
+        if wanted.allowed.caller_class is not None:
+            of_class = ClassUpstreams("dc1", wanted.allowed.caller_class, namespace=wanted.namespace)
+            wanted = with_allowed(wanted, await self.answer(of_class), wanted.namespace)
         self.composed_calls.add(wanted)
         for _ in range(10):
             sections._LATEST.clear()
