@@ -217,6 +217,7 @@ class DeltaXdsStream:
         try:
             is_loaded = _import_protobuf.cache_info().currsize
             self._discovery_pb2 = _import_protobuf() if is_loaded else await asyncio.to_thread(_import_protobuf)
+            await checkpoint()  # The first Envoys have all waited for the same import.
             signer = self._xds_server.monitor.signer
             self.history = importlib.import_module("mesh.envoy.retention.history").ChainHistory(self.delta, signer)
             token = self.token
@@ -226,7 +227,7 @@ class DeltaXdsStream:
                 with contextlib.suppress(CallError):
                     self._note_subject(self._decode(self._unread[0]).node)
                 raise
-            await checkpoint()  # The first Envoys have all waited for the same import.
+            await checkpoint()  # Many may have waited for the same reply of the servers.
             first = self._decode(self._unread[0])
             node = first.node
             if not node.id:
