@@ -26,6 +26,7 @@ from agent.config.stanzas.acl import check_policies
 from agent.config.version import CONSUL_VERSION
 from agent.delegates import create_client
 from agent.diagnostics.unavailability import ClusterView, explain_unavailability
+from agent.dns.missing_names import MissingNames, NameSource
 from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import split_address
 from agent.dns.server import DnsServer
@@ -212,7 +213,7 @@ class Agent:
         packets = PacketCache(
             reader or self.cache, self.delegate, lambda: tokens.dns, config, self.dns_cache, self._has_namespaces
         )
-        self.dns = DnsServer(packets, config)
+        self.dns = DnsServer(packets, config, self._create_missing_names())
         self.xds_server = XdsServer(
             self.proxy_monitor,
             self.access,
@@ -326,6 +327,15 @@ class Agent:
             lambda: self.delegate.last_write if isinstance(self.delegate, Client) else 0.0,
             config.use_streaming_backend,
         )
+
+    def _create_missing_names(self) -> MissingNames:
+        delegate, tokens, method = self.delegate, self.tokens, "Internal.MissingNames"
+        if isinstance(delegate, Client):
+            source = NameSource(delegate.find_missing_names, record_reply=delegate.record_reply)
+        else:
+            assert self.server is not None
+            source = NameSource(partial(delegate.call, method), partial(self.server.reader.read_now, method))
+        return MissingNames(source, lambda: tokens.dns, self.config, self._has_namespaces)
 
     def _create_proxies(self) -> ProxySnapshots:
         config = self.config

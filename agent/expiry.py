@@ -22,7 +22,7 @@ async def expire_periodically(agent: Agent) -> None:
 
 
 def _expire(agent: Agent) -> Iterator[None]:
-    yield from agent.dns.responses.expire()
+    yield from agent.dns.expire()
     if agent.http.responses is not None:
         yield from agent.http.responses.heads.expire()
     if agent.server is not None:

@@ -15,14 +15,14 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from dnslib import EDNS0, DNSRecord, EDNSOption
 
-from benchmarks.http import register
+from benchmarks.http import FOUR_FIFTHS, register
 from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, running, version_of
 from benchmarks.support.measure import Figure, alternate, precise_cpu_seconds
 from tests.support.process import free_ports
@@ -34,6 +34,7 @@ ROUND_SECONDS = 0.3
 """The CPU time to which a round is shortened: some counterparts take milliseconds for a response."""
 _NUMBER = b"########"
 """A placeholder in a query, replaced with a unique number."""
+_NEW = _NUMBER.decode()
 _numbers = itertools.count()
 
 
@@ -46,12 +47,13 @@ def question(name: str, kind: str = "A", size: int = 0, is_unique: bool = False)
 
 
 class Row(NamedTuple):
-    """One kind of query, and whether it has answers."""
+    """One kind of query, whether it has answers, and from how many sockets it is sent."""
 
     name: str
     packet: bytes
     goal: str = ""
     has_answers: bool = True
+    sockets: int = SOCKETS
 
 
 ROWS = (
@@ -63,7 +65,11 @@ ROWS = (
     Row("A of 10 instances, made anew", question("api.service.consul", is_unique=True), "100"),
     Row("SRV of 10 instances, made anew", question("api.service.consul", "SRV", is_unique=True), "100"),
     Row("A of 100 instances, 1,232 bytes, made anew", question("web.service.consul", size=1232, is_unique=True)),
-    Row("a new name that does not exist", question(f"{_NUMBER.decode()}.service.consul"), has_answers=False),
+    Row("a new name that does not exist", question(f"{_NEW}.service.consul"), FOUR_FIFTHS, False),
+    Row("the same, one query at a time", question(f"{_NEW}.service.consul"), FOUR_FIFTHS, False, 1),
+    Row("a new node that does not exist", question(f"{_NEW}.node.consul", size=1232), FOUR_FIFTHS, False),
+    Row("a new tag that does not exist", question(f"{_NEW}.api.service.consul", "AAAA"), FOUR_FIFTHS, False),
+    Row("a new name outside the catalog", question(f"{_NEW}.example.com.consul"), FOUR_FIFTHS, False),
 )
 
 
@@ -75,13 +81,13 @@ class NameServer(NamedTuple):
     port: int
 
 
-def drive(port: int, packet: bytes, total: int, timeout: float = 30.0) -> bytes:
+def drive(port: int, packet: bytes, total: int, timeout: float = 30.0, socket_count: int = SOCKETS) -> bytes:
     """Send `total` queries, one at a time per socket; return the last response. Raises OSError if there is none."""
     head, is_unique, tail = packet.partition(_NUMBER)
     make: Callable[[], bytes] = (lambda: b"%s%08d%s" % (head, next(_numbers), tail)) if is_unique else lambda: packet
     with contextlib.ExitStack() as stack:
         poll, sockets = stack.enter_context(select.epoll()), {}
-        for _ in range(min(SOCKETS, total)):
+        for _ in range(min(socket_count, total)):
             client = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
             client.connect(("127.0.0.1", port))
             sockets[client.fileno()] = client
@@ -106,10 +112,10 @@ def count_answers(port: int, packet: bytes) -> int:
     return count
 
 
-async def cost(server: NameServer, packet: bytes, total: int) -> float:
+async def cost(server: NameServer, packet: bytes, total: int, sockets: int = SOCKETS) -> float:
     """Return the CPU microseconds of each response."""
     before = precise_cpu_seconds(server.pid)
-    drive(server.port, packet, total)
+    drive(server.port, packet, total, socket_count=sockets)
     return (precise_cpu_seconds(server.pid) - before) / total * 1e6
 
 
@@ -167,7 +173,7 @@ async def run(full: bool) -> list[Figure]:
     return await table(9, 5_000) if full else await table(5, 1_500)
 
 
-async def table(turns: int, total: int) -> list[Figure]:
+async def table(turns: int, total: int, rows: Sequence[Row] = ROWS) -> list[Figure]:
     """Return the medians over `turns` rounds of up to `total` queries: one line per row and counterpart."""
     with contextlib.ExitStack() as stack:
         folder, (port,) = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lictor-bench-"))), free_ports(1)
@@ -183,7 +189,7 @@ async def table(turns: int, total: int) -> list[Figure]:
         else:
             pairs.append((client, echo))
         everybody, figures = list(dict.fromkeys(itertools.chain(*pairs))), []
-        for row in ROWS:
+        for row in rows:
             measures = []
             for each in everybody:
                 if each is not echo and bool(count_answers(each.port, row.packet)) != row.has_answers:
@@ -191,7 +197,7 @@ async def table(turns: int, total: int) -> list[Figure]:
                 affordable = int(ROUND_SECONDS * 1e6 / max(1, await cost(each, row.packet, 4 * SOCKETS)))
                 count = min(total, max(4 * SOCKETS, affordable))
                 await cost(each, row.packet, count // 4)
-                measures.append(partial(cost, each, row.packet, count))
+                measures.append(partial(cost, each, row.packet, count, row.sockets))
             results = await alternate(measures, turns)
             costs = dict(zip(everybody, map(statistics.median, results), strict=True))
             for ours, theirs in pairs:

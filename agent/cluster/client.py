@@ -42,6 +42,7 @@ from model.go.text import go_quote
 from model.membership import ALL_SEGMENTS
 from model.metrics import METRICS
 from model.structs.base import Empty, Query
+from model.structs.catalog_rpc import MissingNamesRequest, MissingNamesResponse
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
@@ -119,6 +120,7 @@ class Client(SubscribingCaller):
         self._snapshot_client = snapshot_stream.SnapshotClient(self.dialer)
         self._stale = StaleReads(self.router, self.pool.call, config.hold_timeout, config.remember, self.pool.is_busy)
         self.store_reply = self._stale.store_reply
+        self.record_reply = self._stale.record_reply
         self.views = ViewReads(self)
         self.gossip = self._create_membership()
         self.lan_pools = {} if isinstance(self.gossip, Attachment) else {config.segment: self.gossip}
@@ -127,6 +129,8 @@ class Client(SubscribingCaller):
         self.last_write = -math.inf
         """The `time.monotonic` time of the last catalog write through this agent."""
         self.has_namespaces = False
+        self._log_formats: dict[str, int] = {}
+        """By server address, as of the last event of gossip; `_find_log_format` parses the present tags."""
         self._started = False
         self._stopped = False
         self._tasks = Tasks(log)
@@ -208,11 +212,12 @@ class Client(SubscribingCaller):
             if isinstance(self.gossip, Gossip):
                 self.gossip.forget_outsiders()
             servers = select_usable(generations, filter(None, map(parse_server, self.gossip.servers())))
-            self.router.update(
-                info.address
+            self._log_formats = {
+                info.address: info.log_format
                 for info in servers
                 if info.status in (Status.ALIVE, Status.LEAVING) and info.datacenter == self.datacenter
-            )
+            }
+            self.router.update(self._log_formats)
 
     def _start_probe(self, address: str) -> None:
         self._tasks.run("testing a server", self._probe(address))
@@ -297,6 +302,22 @@ class Client(SubscribingCaller):
                     raise _to_rpc_error(error) from None
                 args = retry
             await pause_before_retry(hold / 16 * random.random(), deadline - loop.time())
+
+    async def find_missing_names(self, args: MissingNamesRequest) -> MissingNamesResponse:
+        """Ask one server, once. Decline if it lacks the method, or if a rate limit has to count each name.
+
+        Raises RpcError, ConnectionError.
+        """
+        address = self.router.pick(asyncio.get_running_loop().time())
+        if isinstance(self.gossip, Attachment):
+            log_format = self.gossip.log_format
+        else:
+            log_format = self._log_formats.get(address or "")
+        if address is None or self.is_limited or (log_format or 0) < LogFormat.RELEASE_0_9:
+            return MissingNamesResponse()
+        _CALLS.add()
+        reply: MissingNamesResponse = await self.pool.call(address, "Internal.MissingNames", args)
+        return reply
 
     def _find_log_format(self, address: str) -> int | None:
         if isinstance(self.gossip, Attachment):

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import functools
 import ipaddress
 import logging
 import random
@@ -14,7 +13,7 @@ import msgspec
 
 from agent.cluster.cache import Cache, CacheControl, FollowedReply
 from agent.config.settings import Config, DnsConfig
-from agent.dns import names, records, recursors, wire
+from agent.dns import names, reads, records, recursors, wire
 from agent.dns.records import valid_ttl
 from agent.dns.rotation import Endpoint, Rotation, find_rotation, in_datacenter, value_of
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, A, Labels, Question, Record, Reply, labels_of, text_of
@@ -30,7 +29,6 @@ from model.errors import (
 )
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_same_ip
-from model.kinds import ServiceKind
 from model.names import VIRTUAL_IPV6_PREFIX
 from model.namespaces import ANY_NAMESPACE, DEFAULT_NAMESPACE, spelled
 from model.structs.base import Query
@@ -39,7 +37,6 @@ from model.structs.catalog_rpc import (
     DEFAULT_GROUP,
     DatacentersRequest,
     DCSpecificRequest,
-    NodeSpecificRequest,
     QuerySource,
     ServiceSpecificRequest,
 )
@@ -105,12 +102,6 @@ class _Lookup(NamedTuple):
     """How many more aliases may be followed."""
 
 
-@functools.lru_cache(4)
-def _zones(*domains: str) -> list[Labels]:
-    """Return the zones of the given domains, longest first, since one may contain another."""
-    return sorted(filter(None, map(labels_of, domains)), key=len, reverse=True)
-
-
 class Resolver:
     """Resolves one query: locally for the agent's domain, through the recursors for other names.
 
@@ -165,7 +156,7 @@ class Resolver:
             reply.answers, reply.additional, reply.authority = [], [], []
             reply.rcode = wire.NXDOMAIN if is_unknown else wire.SERVFAIL
             if is_unknown:
-                reply.authority.append(self._soa_record(self._find_zone(question.name)))
+                reply.authority.append(self._soa_record(reads.find_zone(question.name, self.config)))
         if forwarded is not None:
             return Resolution(forwarded)
         dns = self.config.dns
@@ -187,14 +178,14 @@ class Resolver:
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response if it came from a recursor."""
         name, kind = question.name, question.kind
-        is_arpa = bool(name) and name[-1].lower() == b"arpa"
-        if is_arpa and len(name) > 1 and name[-2].lower() in (b"in-addr", b"ip6"):
+        if reads.is_reverse(name):
             with self._optional("the name of an address"):
                 if await self._resolve_reverse(reply, name):
                     return None
             return await self._recurse(reply, packet, udp, wire.SERVFAIL)
-        zone = self._find_zone(name)
+        zone = reads.find_zone(name, self.config)
         if not zone:
+            is_arpa = bool(name) and name[-1].lower() == b"arpa"
             return await self._recurse(reply, packet, udp, wire.SERVFAIL if is_arpa else wire.REFUSED)
         if kind == wire.AXFR:
             reply.rcode = wire.NOTIMP
@@ -225,13 +216,6 @@ class Resolver:
     def _domain(self) -> Labels:
         return labels_of(self.config.domain)
 
-    def _find_zone(self, name: Labels) -> Labels:
-        """Return the zone that a name is in, in lower case; empty if it is outside the agent's zones."""
-        for zone in _zones(self.config.domain, self.config.alt_domain):
-            if tuple(map(bytes.lower, name[-len(zone) :])) == zone:
-                return zone
-        return ()
-
     def _soa_record(self, zone: Labels) -> Record:
         return records.soa_record(zone or self._domain, int(time.time()), self.config.dns.soa)
 
@@ -259,17 +243,10 @@ class Resolver:
     # Names in a zone
 
     def _parse(self, labels: list[str]) -> names.ParsedName:
-        return names.parse_with_group(labels, self._parse_labels)
-
-    def _parse_labels(self, labels: list[str]) -> names.ParsedName:
-        config = self.config
-        if not self._namespace:
-            return names.parse(labels, config.datacenter)
-        parsed = names.parse_with_namespaces(labels, config.datacenter, config.dns.prefer_namespace)
-        return parsed if parsed.namespace else parsed._replace(namespace=self._namespace)
+        return reads.parse_labels(labels, self.config, self._namespace)
 
     async def _resolve_name(self, reply: Reply, ask: _Lookup) -> None:
-        labels = [label.decode("utf-8", "replace") for label in ask.name[: -len(ask.zone)]]
+        labels = reads.labels_below(ask.name, ask.zone)
         parsed = self._parse(labels)
         if not parsed.kind:
             self._add_negative_answer(reply, ask.zone, await self._has_descendants(labels))
@@ -302,7 +279,8 @@ class Resolver:
                 reply.rcode = wire.SERVFAIL
                 return
             ttl = self._service_ttl(parsed.name)
-            self._note_read(ask, parsed, "Health.ServiceNodes", self._service_args(parsed), ttl, self._cache)
+            args = reads.service_args(parsed, self.config, self._token)
+            self._note_read(ask, parsed, "Health.ServiceNodes", args, ttl, self._cache)
             rotation = (await self._find_instances(parsed, ask.kind)).for_name(wire.pack_name(ask.name))
             if rotation.exists:
                 self._turns = max(self._turns, rotation.turns)
@@ -323,12 +301,11 @@ class Resolver:
     ) -> None:
         source = self._replies if cache is None else cache
         if source is not None and ask.aliases == MAX_ALIASES:
-            args = msgspec.structs.replace(args, token=self._token)
             self._name_read = NameRead(source, method, args, parsed, tuple(map(bytes.lower, ask.zone)), ttl)
 
     async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
         """Return the records of a host name that is registered in place of an address."""
-        zone = self._find_zone(host)
+        zone = reads.find_zone(host, self.config)
         if not zone or len(host) == len(zone):  # A container may be named `consul`, which only a recursor knows.
             self._sources.add(_UNWATCHED)
             return await recursors.addresses(host, ask.kind, self.config)
@@ -343,9 +320,7 @@ class Resolver:
         if ask.kind not in records.NODE_TYPES:
             return
         dns = self.config.dns
-        args = NodeSpecificRequest(
-            node=parsed.name.lower(), datacenter=parsed.datacenter, allow_stale=dns.allow_stale, peer_name=parsed.peer
-        )
+        args = reads.node_args(parsed, self.config, self._token)
         self._note_read(ask, parsed, "Catalog.NodeServices", args, valid_ttl(dns.node_ttl), self._cache)
         read = self._read if self._cache is None else self._read_cache
         rpc_reply = value_of(await read("Catalog.NodeServices", args), self.config)
@@ -441,31 +416,11 @@ class Resolver:
     async def _read_service(self, parsed: names.ParsedName) -> CachedReply:
         """Read the instances of a service, or of its proxies or gateways. Raises RpcError."""
         read = self._read if self._cache is None else self._read_cache
-        args = self._service_args(parsed)
+        args = reads.service_args(parsed, self.config, self._token)
         service = await read("Health.ServiceNodes", args)
         if service.value.refused and (self._cache is None or args.ingress):  # Consul's streams only leave rows out.
             raise PermissionDenied()
         return service
-
-    def _service_args(self, parsed: names.ParsedName) -> ServiceSpecificRequest:
-        served_by, name = parsed.kind, parsed.name
-        return ServiceSpecificRequest(
-            # The catalog ignores case, so all spellings of a name share one read. ACL rules for mesh services are
-            # case-sensitive.
-            service_name=name.lower() if served_by == "service" else name,
-            connect=served_by == "connect",
-            # Older servers ignore the kind, and do not support API gateways.
-            ingress=served_by in ("ingress", "api-gateway"),
-            service_kind=ServiceKind.API_GATEWAY if served_by == "api-gateway" else "",
-            service_tags=[parsed.tag.lower()] if parsed.tag else None,
-            tag_filter=bool(parsed.tag),
-            datacenter=parsed.datacenter,
-            allow_stale=self.config.dns.allow_stale,
-            peer_name=parsed.peer,
-            namespace=parsed.namespace,
-            sameness_group=parsed.sameness_group,
-            only_passing=self.config.dns.only_passing and bool(parsed.sameness_group),
-        )
 
     def _service_ttl(self, name: str) -> int:
         ttls = {key.lower(): ttl for key, ttl in self.config.dns.service_ttl.items()}

@@ -125,6 +125,5 @@ class KnownNames:
         self, packet: bytes, name: bytes, opt: bytes, known: _KnownName, source: CachedReply, rcode: int
     ) -> Answer:
         second = int(time.time())
-        header = wire.pack_usual_header(packet, self._flags | rcode, 0, 1, bool(opt))
         soa = sections.join_soa(known.zone, name, second, self._config.dns.soa)
-        return b"".join((header, packet[12 : 16 + len(name)], soa, opt)), source, second, 0, 1
+        return wire.pack_negative(packet, len(name), self._flags | rcode, soa, opt), source, second, 0, 1

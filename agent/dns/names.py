@@ -81,7 +81,8 @@ def _parse_in_scope(kind: str, labels: list[str], scope: list[str], own_datacent
             return ParsedName("")
     if kind == "virtual" and labels:
         return _parse_virtual(labels, datacenter, peer)
-    return _parse_kind(kind, labels, datacenter)._replace(peer=peer)
+    parsed = _parse_kind(kind, labels, datacenter)
+    return parsed._replace(peer=peer) if peer else parsed
 
 
 def parse_with_namespaces(labels: list[str], own_datacenter: str, prefer_namespace: bool = False) -> ParsedName:

@@ -19,6 +19,8 @@ _POINTER = 0xC000
 _HEADER_SIZE = 12
 _MIN_SRV_SIZE = 34
 """The bytes of an SRV record and of its target's address record, without the target."""
+_NS, _HOSTMASTER = b"\2ns", b"\x0ahostmaster"
+"""The first labels of the names in an SOA record."""
 _RECORD = struct.Struct("!HHIH")
 
 
@@ -147,13 +149,19 @@ def _write_srv(candidates: list[_Srv], count: int, name: bytes, zone_size: int, 
 
 def join_soa(zone: bytes, name: bytes, second: int, soa: Soa) -> bytes:
     """Return the SOA record that follows the question in a negative response. The zone is in lower case."""
-    pointers = {b"": 0}
-    _note_name(pointers, name[:-1], _POINTER + _HEADER_SIZE)
-    at = _POINTER + _HEADER_SIZE + len(name) + 4
-    owner = _write_name(pointers, zone, at)
-    at += len(owner) + _RECORD.size
-    data = _write_name(pointers, b"\2ns" + zone, at)
-    data += _write_name(pointers, b"\x0ahostmaster" + zone, at + len(data)) + records.pack_soa_times(second, soa)
+    labels = name[:-1]
+    if labels.endswith(zone) and not labels.endswith((_NS, _HOSTMASTER), 0, -len(zone)):
+        owner = (_POINTER + _HEADER_SIZE + len(labels) - len(zone)).to_bytes(2)  # All three names point to the zone.
+        data = _NS + owner + _HOSTMASTER + owner
+    else:
+        pointers = {b"": 0}
+        _note_name(pointers, labels, _POINTER + _HEADER_SIZE)
+        at = _POINTER + _HEADER_SIZE + len(name) + 4
+        owner = _write_name(pointers, zone, at)
+        at += len(owner) + _RECORD.size
+        data = _write_name(pointers, _NS + zone, at)
+        data += _write_name(pointers, _HOSTMASTER + zone, at + len(data))
+    data += records.pack_soa_times(second, soa)
     return owner + _RECORD.pack(SOA, 1, records.valid_ttl(soa.min_ttl), len(data)) + data
 
 

@@ -5,11 +5,13 @@ import contextlib
 import logging
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from agent.config.addresses import ANY
 from agent.config.settings import Config
+from agent.dns.missing_names import MissingNames
 from agent.dns.packet_cache import PacketCache
 from agent.dns.pending_queries import PendingQueries
 from agent.dns.udp import ANCILLARY_SIZE, Ancillary, report_destinations, send_response
@@ -52,8 +54,9 @@ SAMPLE_INTERVAL = 16
 class DnsServer:
     """Serves DNS on the configured addresses."""
 
-    def __init__(self, responses: PacketCache, config: Config) -> None:
+    def __init__(self, responses: PacketCache, config: Config, missing: MissingNames | None = None) -> None:
         self.responses = responses
+        self._missing = missing
         self._config = config
         self._udp: list[socket.socket] = []
         self._tcp = StreamServer(self._serve_tcp, MAX_TCP, METHOD, log)
@@ -91,6 +94,14 @@ class DnsServer:
     def reload(self, config: Config) -> None:
         """Apply a configuration and clear the cached responses, as they depend on it and on the token's rights."""
         self.responses.reload(config)
+        if self._missing is not None:
+            self._missing.reload(config)
+
+    def expire(self) -> Iterator[None]:
+        """Drop what was not used since the last call, in short steps."""
+        yield from self.responses.expire()
+        if self._missing is not None:
+            self._missing.expire()
 
     async def stop(self) -> None:
         """Close the sockets."""
@@ -98,6 +109,8 @@ class DnsServer:
             udp = self._udp.pop()
             self._loop.remove_reader(udp.fileno())
             udp.close()
+        if self._missing is not None:
+            await self._missing.close()
         await self._tcp.close()
         await self._tasks.close()
 
@@ -108,6 +121,7 @@ class DnsServer:
         burst = 1 if self._single_reads else BURST
         self._single_reads = max(0, self._single_reads - 1)
         number = drops = 0
+        has_uncached = False
         while number < burst + drops:
             number += 1
             try:
@@ -118,6 +132,7 @@ class DnsServer:
                 started = time.perf_counter()
                 response = self.responses.find(data)
                 if response is None:
+                    has_uncached = True
                     if not self._start_response(udp, data, client, ancillary):
                         drops = min(drops + 1, DROPS_PER_BURST)
                     continue
@@ -128,12 +143,14 @@ class DnsServer:
             except OSError:
                 if number == 2:
                     self._single_reads = SINGLE_READS
-                return
+                break
             seconds = time.perf_counter() - started
             (self._reverse_times if _ARPA_SUFFIX in data else self._times).add(seconds * 1000.0)
             self._packets += 1
             if self._packets % SAMPLE_INTERVAL == 0:
                 LOAD.add_sample(peer_host(client), METHOD, seconds, len(response), SAMPLE_INTERVAL)
+        if has_uncached and self._missing is not None:
+            self._missing.flush()
 
     def _start_response(self, udp: socket.socket, data: bytes, client: Any, ancillary: Ancillary) -> bool:
         """Return False if the query is dropped, because its client has too many in progress."""
@@ -141,8 +158,35 @@ class DnsServer:
         if not self._pending.try_add(host):
             OVERLOADS.report_drop(Resource.DNS, Flow(host, "", METHOD))
             return False
-        self._tasks.run("answering a query", self._answer(udp, data, client, ancillary))
+        on_response = partial(self._send_or_resolve, udp, data, client, ancillary, time.perf_counter())
+        if self._missing is None:
+            on_response(None, 0.0)
+        else:
+            self._missing.submit(data, on_response)
         return True
+
+    def _send_or_resolve(
+        self,
+        udp: socket.socket,
+        data: bytes,
+        client: Any,
+        ancillary: Ancillary,
+        arrived: float,
+        response: bytes | None,
+        seconds: float,
+    ) -> None:
+        """Send the response for a missing name, which took `seconds` of CPU time; without one, start the resolver."""
+        if response is None:
+            self._tasks.run("answering a query", self._answer(udp, data, client, ancillary))
+            return
+        host = peer_host(client)
+        self._pending.remove(host)
+        with contextlib.suppress(OSError):
+            send_response(udp, response, client, ancillary)
+        self._times.add((time.perf_counter() - arrived) * 1000.0)
+        self._packets += 1
+        if self._packets % SAMPLE_INTERVAL == 0:
+            LOAD.add_sample(host, METHOD, seconds, len(response), SAMPLE_INTERVAL)
 
     async def _respond(
         self, data: bytes, udp: bool, client: str, is_gone: Callable[[], bool] = is_never_gone

@@ -322,6 +322,12 @@ def pack_usual_header(packet: bytes, flags: int, answers: int, authorities: int,
     return _HEADER.pack(identifier, 0x8400 | asked & 0x110 | flags, 1, answers, authorities, additional)
 
 
+def pack_negative(packet: bytes, name_length: int, flags: int, soa: bytes, opt: bytes) -> bytes:
+    """Return the response to such a query that has no answers, from its SOA and OPT records."""
+    header = pack_usual_header(packet, flags, 0, 1, bool(opt))
+    return b"".join((header, packet[12 : 16 + name_length], soa, opt))
+
+
 def room(question: Question, udp: bool) -> int:
     """Return the maximum size of a response in bytes."""
     return min(max(PLAIN_UDP, question.size), MAX_UDP) if udp else MAX_TCP

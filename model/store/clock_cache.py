@@ -5,6 +5,7 @@ other. A key is only cached the second time it is seen: a made-up name that is n
 number.
 """
 
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
@@ -52,7 +53,8 @@ class ClockCache(Generic[E]):
     """Entries by key, `max_bytes` in total."""
 
     def __init__(self, max_bytes: int) -> None:
-        self.entries: dict[bytes, E] = {}
+        # A plain dictionary finds its first key only after passing all that were deleted before it.
+        self.entries: OrderedDict[bytes, E] = OrderedDict()
         """For lookups only; change it through `put` and `clear`."""
         self.bytes = 0
         self._max_bytes = max_bytes
@@ -82,7 +84,7 @@ class ClockCache(Generic[E]):
             oldest = next(iter(self.entries))
             if self.entries[oldest].used:
                 self.entries[oldest].used = False
-                self.entries[oldest] = self.entries.pop(oldest)
+                self.entries.move_to_end(oldest)
             else:
                 self.drop(oldest)
 

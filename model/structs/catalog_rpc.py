@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec.wire import HIDDEN, INPUT_ONLY, OMIT, WIRE_OMIT, Name, NamespaceReference, Wire
+from model.codec.wire import HIDDEN, INPUT_ONLY, OMIT, WIRE_OMIT, Name, NamespaceReference, RequestNamespace, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
     CheckServiceNode,
@@ -128,6 +128,36 @@ class ChecksInStateRequest(Query, frozen=True):
 
 class DatacentersRequest(Query, frozen=True):
     """Arguments of `Catalog.ListDatacenters`."""
+
+
+MAX_CATALOG_NAMES = 128
+"""In one call of `Internal.MissingNames`."""
+
+
+class CatalogName(Wire, frozen=True):
+    """A datacenter, a node, or a service whose instances must have `tag` unless that is empty."""
+
+    datacenter: Annotated[str, WIRE_OMIT] = ""
+    node: Annotated[str, WIRE_OMIT] = ""
+    service: str = ""
+    tag: Annotated[str, WIRE_OMIT] = ""
+    namespace: RequestNamespace = ""
+    peer_name: Annotated[str, WIRE_OMIT] = ""
+
+
+class MissingNamesRequest(Query, frozen=True):
+    """Arguments of `Internal.MissingNames`."""
+
+    names: list[CatalogName] | None = None
+
+
+class MissingNamesResponse(Meta, frozen=True):
+    """Reply of `Internal.MissingNames`."""
+
+    missing: list[bool] | None = None
+    """For each name; None if each has to be read by itself."""
+    datacenters: list[str] | None = None
+    """All known ones, if a name is that of a datacenter."""
 
 
 class PartitionSpecificRequest(Query, frozen=True):

@@ -17,7 +17,7 @@ _MODULES = {
         "roles",
         "tokens",
     ),
-    "discovery": ("catalog", "coordinate", "health", "internal", "prepared_query"),
+    "discovery": ("catalog", "coordinate", "health", "internal", "missing_names", "prepared_query"),
     "kv": ("history", "keys", "sessions", "txn"),
     "membership": ("calls",),
     "mesh": (

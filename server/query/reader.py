@@ -15,8 +15,17 @@ from rpc.replies import QUERIES, Recipient, T, Waiter, WouldBlock
 from server.query.barrier import SharedReadBarrier
 from server.query.context import Context
 from server.query.follower_reads import FollowerReads
-from server.query.reads import can_serve_reads, has_other_leader, has_reached, run_read_barrier, was_restored_recently
-from server.query.routing import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, ReadRoute, route_read
+from server.query.reads import (
+    can_serve_reads,
+    compute_now,
+    has_other_leader,
+    has_reached,
+    run_read_barrier,
+    was_restored_recently,
+    with_meta,
+)
+from server.query.registry import READS
+from server.query.routing import AFTER_BARRIER, AT_FOLLOWER, FORWARD, HERE, STALE, ReadRoute, route_read
 from server.query.state_cache import MAX_BYTES, StateCache, StateQuery
 from server.raft.errors import RaftError
 
@@ -51,6 +60,22 @@ class Reader:
         """Return whether a stale read that accepts this age in seconds is answered here."""
         route = route_read("", _STALE_READ, can_serve_reads(self._context), self.follower, False, max_stale)
         return route is not FORWARD
+
+    def read_now(self, method: str, args: Query) -> Any:
+        """Return the reply to a read that does not block, uncached; None if it fails or needs a call.
+
+        The endpoint must apply `limits.request_limits` itself.
+        """
+        context = self._context
+        if self.route(method, args) not in (HERE, STALE) or context.acl.has_long_rules:
+            return None
+        if not context.acl.is_local(args.token):
+            return None
+        QUERIES.add()
+        try:
+            return compute_now(lambda: with_meta(context, args, READS[method](context, args, None)))
+        except (RpcError, WouldBlock):
+            return None
 
     async def run(self, route: ReadRoute, method: str, args: Query, finish: Finish | None = None) -> Any:
         """Run a read whose route is HERE, AFTER_BARRIER or STALE.
