@@ -11,9 +11,9 @@ import uvloop
 from benchmarks.support.measure import LOST, print_table
 
 NAMES = (
-    *("balancer", "busy", "consensus", "datacenter", "dns", "documents", "envoys", "failover", "gossip", "growth"),
-    *("http", "mesh", "namespaces", "overhead", "overload", "pages", "pods", "quick", "rest", "sidecars", "soak"),
-    *("storage", "traffic", "trouble", "watchers"),
+    *("balancer", "busy", "checks", "consensus", "datacenter", "dns", "documents", "envoys", "failover", "gossip"),
+    *("growth", "http", "mesh", "namespaces", "operations", "overhead", "overload", "pages", "pods", "quick", "rest"),
+    *("sidecars", "soak", "storage", "traffic", "trouble", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""
 

@@ -50,7 +50,7 @@ READS = (
     Row("KV get, 1,000 keys in turn, 64 connections", Workload(path="/v1/kv/list/k%d", modulus=1000), 64, HALF),
     Row("KV get, ?consistent, 64 connections", Workload(path="/v1/kv/bench?consistent"), 64, HALF),
     Row("KV list of 1,000 keys", Workload(path="/v1/kv/list/?recurse"), 16, TENTH),
-    Row("KV list of 1,000 keys, uncached", Workload(path="/v1/kv/list/?recurse&n=%n"), 16),
+    Row("KV list of 1,000 keys, uncached", Workload(path="/v1/kv/list/?recurse&n=%n"), 16, HALF),
     Row("health of 100 instances", Workload(path="/v1/health/service/web"), 16, TENTH),
     Row("health of 100 instances, uncached", Workload(path="/v1/health/service/web?n=%n"), 16),
     Row("health of 10 instances", Workload(path="/v1/health/service/api"), 16, TENTH),

@@ -5,8 +5,9 @@ most of the CPU.
 """
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import NamedTuple, cast
 
 ANSWER_SECONDS = 60.0
@@ -128,3 +129,38 @@ async def load(
             raise TimeoutError(f"no answer within {ANSWER_SECONDS:.0f} s")
     state.done.result()
     return Load(total, time.perf_counter() - begin, state.latencies)
+
+
+async def converse(port: int, begin: Callable[[], Generator[bytes, bytes, None]], total: int, clients: int) -> None:
+    """Hold `total` conversations over `clients` connections to 127.0.0.1.
+
+    A conversation yields its requests, and is sent the body of each response. Raises as `load` does.
+    """
+    numbers = iter(range(total))
+
+    async def run_client() -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with contextlib.closing(writer):
+            for _ in numbers:
+                conversation = begin()
+                with contextlib.suppress(StopIteration):
+                    writer.write(next(conversation))
+                    while True:
+                        writer.write(conversation.send(await _read_body(reader)))
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(clients):
+            group.create_task(run_client())
+
+
+async def _read_body(reader: asyncio.StreamReader) -> bytes:
+    """Return the body of the next response; chunks keep their framing."""
+    buffer = b""
+    async with asyncio.timeout(ANSWER_SECONDS):
+        while answer_end(buffer) is None:
+            if not (data := await reader.read(1 << 20)):
+                raise ConnectionResetError("a server closed its connection")
+            buffer += data
+    if not buffer.startswith(b"HTTP/1.1 200"):
+        raise RuntimeError(f"refused: {buffer[:500]!r}")
+    return buffer.partition(b"\r\n\r\n")[2]
