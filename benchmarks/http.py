@@ -6,11 +6,12 @@ only returns the same number of bytes, which shows the cost of the machine and t
 
 import contextlib
 import functools
+import itertools
 import json
 import statistics
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from benchmarks.support.clusters import (
     request,
     running,
 )
+from benchmarks.support.http_load import converse
 from benchmarks.support.measure import Figure, alternate, precise_cpu_seconds, resident_bytes
 from benchmarks.support.workload import Workload, drive, has_wrk
 from tests.support.process import free_ports
@@ -32,7 +34,9 @@ TENTH = "a tenth of Consul's"
 FOUR_FIFTHS = "0.8 of Consul's"
 BELOW = "below Consul's"
 INSTANCES = 5000
+CHANGES = 200
 LIMITS = {"limits": {"http_max_conns_per_client": MAX_CONNECTIONS}}
+_changes = itertools.count(1 << 30)
 
 
 class Row(NamedTuple):
@@ -162,6 +166,28 @@ def fill(port: int, keys: int = 1000, web: int = 100, api: int = 10) -> None:
         register(port, "api", number, f"n{number}")
 
 
+async def measure_changing_list(servers: Sequence[Cluster], turns: int) -> Figure:
+    """Measure the same list after each change of one of its keys, less the cost of that change."""
+
+    async def cost_of_list(server: Cluster) -> float:
+        spent = []
+        for has_list in (False, True):
+            before = precise_cpu_seconds(server.pid(0))
+            await converse(server.http[0], functools.partial(_change_key, has_list), CHANGES, 1)
+            spent.append(precise_cpu_seconds(server.pid(0)) - before)
+        return (spent[1] - spent[0]) / CHANGES * 1e6
+
+    measures = [functools.partial(cost_of_list, server) for server in servers]
+    ours, *theirs = map(statistics.median, await alternate(measures, turns))
+    return Figure("KV list of 1,000 keys, after each change", ours, "us", *_beside(theirs, servers), HALF)
+
+
+def _change_key(has_list: bool) -> Generator[bytes, bytes, None]:
+    yield Workload("PUT", "/v1/kv/list/k%d", "v" * 90 + "%n", 1000).request(next(_changes))
+    if has_list:
+        yield Workload(path="/v1/kv/list/?recurse").request(0)
+
+
 async def run(full: bool) -> list[Figure]:
     """Return the results; `full` runs more and longer rounds."""
     return await table(5 if full else 3, 4 if full else 1, INSTANCES)
@@ -179,6 +205,7 @@ async def table(
             fill(server.http[0])
         for row in rows:
             figures += await measure(row, servers, bare, turns, seconds)
+        figures.append(await measure_changing_list(servers, turns))
     with single_servers() as servers, counterpart("bare") as bare:
         rounds = [[register_nodes(server, range(first, instances, 10)) for server in servers] for first in range(10)]
         ours, *theirs = (sum(spent) / instances * 1e6 for spent in zip(*rounds, strict=True))

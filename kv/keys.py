@@ -151,13 +151,13 @@ class KvTable:
         if may_read is not None:
             entries = [entry for entry in entries if may_read(entry.key)]
             deleted = (row for row in deleted if may_read(row.key))
-        charge(sum(len(entry.value or b"") for entry in entries) / 1024)
+        charge(sum([len(entry.value) for entry in entries if entry.value]) / 1024)
         if not entries or not prefix:
             if may_read is not None and watch is not None:
                 # Waking for hidden keys alone would reveal that there are some.
                 watch.track(topics.within(self.namespace, topics.prefix("")))
             return entries, self.index
-        index = max(entry.modify_index for entry in entries)
+        index = max([entry.modify_index for entry in entries])
         if self.namespace:
             index = max(index, self.indexes.get(_PURGED))
         return entries, max(index, max((row.modify_index for row in deleted), default=0))

@@ -154,5 +154,5 @@ def size_of(reply: Any) -> int:
         if isinstance(value, list | dict):
             size += ROW_BYTES * len(value)
             if value and isinstance(value, list) and isinstance(value[0], DirEntry):
-                size += sum(len(row.value or b"") for row in value)
+                size += sum([len(row.value) for row in value if row.value])
     return size

@@ -4,6 +4,7 @@ Names are matched ignoring case, `null` leaves a zero value, a wrong type names 
 rejected where the endpoint requires that. Bounded in depth; the caller bounds the size.
 """
 
+import binascii
 import functools
 import re
 import struct
@@ -50,34 +51,47 @@ class JsonError(ValueError):
 # Writing
 
 _to_json: dict[Any, Callable[[Any], Any]] = {}
+_to_bare_json: dict[Any, Callable[[Any], Any]] = {}
 
 
-def to_json(value: Any) -> Any:
-    """Convert a struct, or lists and maps of structs, to JSON builtins."""
+def to_json(value: Any, is_bare: bool = False) -> Any:
+    """Convert a struct, or lists and maps of structs, to JSON builtins.
+
+    With `is_bare`, lists that were never set stay null. Most responses have them as empty lists (`NEVER_NULL`);
+    transactions, prepared queries and the UI's nodes do not.
+    """
+    converters = _to_bare_json if is_bare else _to_json
     if isinstance(value, Wire):
         cls = type(value)
-        return (_to_json.get(cls) or _compile_to_json(cls))(value)
+        return (converters.get(cls) or _compile_to_json(cls, is_bare))(value)
     if isinstance(value, (list, tuple)):
         if isinstance(value, GoTime):
             return value.rfc3339()
-        return [item if item.__class__ is str else to_json(item) for item in value]
+        if value and (convert := converters.get(value[0].__class__)) and len(set(map(type, value))) == 1:
+            return list(map(convert, value))
+        return [item if item.__class__ is str else to_json(item, is_bare) for item in value]
     if isinstance(value, dict):
-        return {key: to_json(item) for key, item in value.items()}
+        return {key: to_json(item, is_bare) for key, item in value.items()}
     return value
 
 
-def encode_json(value: Any, pretty: bool = False) -> bytes:
+def encode_json(value: Any, pretty: bool = False, is_bare: bool = False) -> bytes:
     """Encode a response body: compact, or with `pretty` indented by four spaces as Consul does for `?pretty`.
 
-    Text that is not UTF-8 becomes U+FFFD, and `<`, `>`, `&` are escaped, both as Go does.
+    Text that is not UTF-8 becomes U+FFFD, and `<`, `>`, `&` are escaped, both as Go does. `is_bare` as in `to_json`.
     """
     if isinstance(value, (list, dict)):
         charge(len(value))
-    builtins = to_json(value)
+    builtins = to_json(value, is_bare)
     try:
-        body = _encoder.encode(builtins)
+        return encode_converted(builtins, pretty)
     except UnicodeEncodeError:
-        body = _encoder.encode(_replace_surrogates(builtins))
+        return encode_converted(_replace_surrogates(builtins), pretty)
+
+
+def encode_converted(value: Any, pretty: bool) -> bytes:
+    """Like `encode_json`, for a value that msgspec encodes as it is. Raises UnicodeEncodeError."""
+    body = _encoder.encode(value)
     if b"<" in body or b">" in body or b"&" in body:
         for plain, escaped in _html_escapes:
             body = body.replace(plain, escaped)
@@ -96,7 +110,7 @@ def _replace_surrogates(value: Any) -> Any:
     return value
 
 
-def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
+def _compile_to_json(cls: Any, is_bare: bool) -> Callable[[Any], Any]:
     """Compile the function from an instance to its JSON object, with fields in their order of declaration."""
     names = Globals()
     leading: list[str] = []
@@ -106,8 +120,8 @@ def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
         if field.hidden or field.unshown:
             continue
         value, item = f"o.{field.attribute}", f"d[{field.name!r}]"
-        expression = _json_expression(field.kind, field.marker, value, field.optional, names)
-        expression += " or []" if field.never_null else ""
+        expression = _json_expression(field.kind, field.marker, value, field.optional, names, is_bare)
+        expression += " or []" if field.never_null and not is_bare else ""
         if field.namespace_marker is OWN_NAMESPACE:
             statements.append(f"if {value} or {is_enabled}: {item} = {value} or {DEFAULT_NAMESPACE!r}; {partition}")
         elif field.namespace_marker and cls.__name__ in _SHOWN_WITH_PARTITION:
@@ -121,7 +135,8 @@ def _compile_to_json(cls: Any) -> Callable[[Any], Any]:
             statements.append(f"{item} = {expression}")
         else:
             leading.append(f"{field.name!r}: {expression}")
-    converter = _to_json[cls] = define_function("o", [f"d = {{{', '.join(leading)}}}", *statements, "return d"], names)
+    converter = define_function("o", [f"d = {{{', '.join(leading)}}}", *statements, "return d"], names)
+    (_to_bare_json if is_bare else _to_json)[cls] = converter
     return converter
 
 
@@ -144,7 +159,7 @@ def _omit_test(field: Field, value: str, names: Globals) -> str:
     return "True" if is_struct else value  # Go never leaves out a struct that is not a pointer
 
 
-def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: Globals) -> str:
+def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: Globals, is_bare: bool) -> str:
     origin = typing.get_origin(kind)
     arguments = typing.get_args(kind)
     if kind is GoTime:
@@ -159,16 +174,18 @@ def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: 
         element, may_be_none = unwrap(arguments[0], [])
         if is_plain(element) and element is not Any:
             return value
-        inner = f"[{_json_expression(element, None, 'x', may_be_none, names)} for x in {value}]"
+        inner = f"[{_json_expression(element, None, 'x', may_be_none, names, is_bare)} for x in {value}]"
     elif origin is dict:
         element, may_be_none = unwrap(arguments[1], [])
         if is_plain(element) and element is not Any:
             return value
-        inner = f"{{k: {_json_expression(element, None, 'x', may_be_none, names)} for k, x in {value}.items()}}"
+        item = _json_expression(element, None, "x", may_be_none, names, is_bare)
+        inner = f"{{k: {item} for k, x in {value}.items()}}"
     elif is_plain(kind):
         return value
     else:
-        inner = f"{names.add_lazily(_to_json, _compile_to_json, kind)}({value})"
+        compiler = functools.partial(_compile_to_json, is_bare=is_bare)
+        inner = f"{names.add_lazily(_to_bare_json if is_bare else _to_json, compiler, kind)}({value})"
     return f"(None if {value} is None else {inner})" if optional else inner
 
 
@@ -525,12 +542,9 @@ def _to_float(value: int | float) -> float:
 
 def decode_base64(text: str) -> bytes:
     """Decode base64 as Go does, which skips line ends. Raises JsonError."""
-    import base64
-    import binascii
-
     raw = text.encode("utf-8", "replace")
     try:
-        return base64.b64decode(raw.replace(b"\n", b"").replace(b"\r", b""), validate=True)
+        return binascii.a2b_base64(raw.replace(b"\n", b"").replace(b"\r", b""), strict_mode=True)
     except binascii.Error:
         position = next(
             (i for i, c in enumerate(raw) if not (chr(c).isalnum() or c in b"+/=\r\n") or c > 127), len(raw)

@@ -9,7 +9,6 @@ from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, P
 from agent.http.numbers import parse_bool, parse_signed
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route, rpc_error
 from agent.http.tenants import confirm_tenants
-from model.codec.bare_json import to_bare_json
 from model.errors import QueryNotFound, RpcError
 from model.go.ip import parse_ip
 from model.go.json import encode_json, to_json
@@ -105,7 +104,7 @@ def _distance_source(request: ApiRequest) -> QuerySource:
 
 def _instance_row(row: CheckServiceNode) -> dict[str, Any]:
     """Return an instance that a query found. Unlike elsewhere, lists that were never set are null."""
-    body: dict[str, Any] = to_bare_json(row)
+    body: dict[str, Any] = to_json(row, is_bare=True)
     return {**body, "Checks": body["Checks"] or None}
 
 

@@ -3,13 +3,14 @@
 from typing import Any
 from urllib.parse import urlencode
 
+from agent.cluster.views.blocks import EncodedRows
+from agent.http.api.kv.entry_json import encode_entries
 from agent.http.api.kv.txn_bodies import TXN_OP, parse_operations
 from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param, Raw
 from agent.http.numbers import parse_unsigned
 from agent.http.reads import ReadPlan, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.http.row_responses import respond_with_rows
-from model.codec.bare_json import to_bare_json
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import JsonError, encode_json
 from model.go.text import go_quote
@@ -86,7 +87,9 @@ def compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiRespons
         headers["X-Content-Type-Options"] = "nosniff"
         headers["Content-Security-Policy"] = "sandbox"
         return ApiResponse(reply.entries[0].value or b"", 200, "text/plain", headers)
-    return respond_with_rows(request, reply.entries, reply, headers)
+    if isinstance(reply.entries, EncodedRows):
+        return respond_with_rows(request, reply.entries, reply, headers)
+    return ApiResponse(encode_entries(reply.entries, request.pretty), 200, JSON, headers)
 
 
 def _compose_keys(request: ApiRequest, reply: IndexedKeyList) -> ApiResponse:
@@ -194,8 +197,8 @@ async def transaction(request: ApiRequest) -> ApiResponse:
             "Txn.Apply", TxnRequest(ops=ops, datacenter=request.datacenter, namespace=request.namespace)
         )
         failed = bool(reply.errors)
-        body = {"Results": None if failed else to_bare_json(reply.results or []), "Errors": reply.errors}
-        return ApiResponse(encode_json(body, request.pretty), 409 if failed else 200, JSON)
+        body = {"Results": None if failed else reply.results or [], "Errors": reply.errors}
+        return ApiResponse(encode_json(body, request.pretty, is_bare=True), 409 if failed else 200, JSON)
     options = request.query_options()
     return await request.answer(
         "Txn.Read", TxnReadRequest(ops=ops, **options), lambda reply: _compose_read_response(request, reply)
@@ -209,7 +212,7 @@ def _compose_read_response(request: ApiRequest, answer: TxnReadResponse) -> ApiR
     }
     failed = bool(answer.errors)
     body: dict[str, Any] = {
-        "Results": None if failed else to_bare_json(answer.results or []),
+        "Results": None if failed else answer.results or [],
         "Errors": answer.errors or None,
         "Index": answer.index,
         "LastContact": answer.last_contact,
@@ -219,4 +222,4 @@ def _compose_read_response(request: ApiRequest, answer: TxnReadResponse) -> ApiR
         "Backend": 0,
         "ResultsFilteredByACLs": answer.results_filtered_by_acls,
     }
-    return ApiResponse(encode_json(body, request.pretty), 409 if failed else 200, JSON, headers)
+    return ApiResponse(encode_json(body, request.pretty, is_bare=True), 409 if failed else 200, JSON, headers)

@@ -6,7 +6,6 @@ from agent.http.api.ui.summaries import Summary, summarize
 from agent.http.descriptions import PEER, READ, ROWS, NoBody, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, route
 from mesh.topology import ROUTING_CONFIG
-from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
 from model.kinds import ServiceKind
@@ -22,7 +21,7 @@ LOCAL = Param("local", "Leave out what is imported from peers.", "flag")
 
 def _node_row(node: NodeInfo) -> dict[str, Any]:
     """Return a node's row for the UI: unlike elsewhere, tags that were never set are null."""
-    row: dict[str, Any] = to_bare_json(node)
+    row: dict[str, Any] = to_json(node, is_bare=True)
     return {**row, "Services": row["Services"] or [], "Checks": row["Checks"] or []}
 
 
@@ -251,7 +250,7 @@ def _connected_services(
 
 
 def _federation_row(state: FederationState) -> dict[str, Any]:
-    row: dict[str, Any] = to_bare_json(state)
+    row: dict[str, Any] = to_json(state, is_bare=True)
     return row
 
 
@@ -273,7 +272,8 @@ async def mesh_gateways(request: ApiRequest) -> ApiResponse:
         "FederationState.ListMeshGateways", catalog_rpc.DCSpecificRequest(**request.query_options())
     )
     gateways = {
-        name: [to_bare_json(row) for row in rows or ()] for name, rows in (reply.datacenter_nodes or {}).items()
+        name: [to_json(row, is_bare=True) for row in rows or ()]
+        for name, rows in (reply.datacenter_nodes or {}).items()
     }
     return request.json(gateways, reply, consistency=False)
 
