@@ -231,7 +231,8 @@ def _wrap_tls(connection: socket.socket, host: str, tls: Tls | None) -> socket.s
     from model.go.errors import tls_text
     from rpc.contexts import tls_name, trusting_context
 
-    context, name, uri = tls or Tls(trusting_context())
+    tls = tls or Tls(trusting_context())
+    context, name, uri = tls.usual_context, tls.server_name, tls.uri
     assert not uri
     try:
         return context.wrap_socket(connection, server_hostname=tls_name(name or host))

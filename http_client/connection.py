@@ -111,7 +111,7 @@ class Connection(asyncio.Protocol):
             transport = await asyncio.get_running_loop().start_tls(
                 self._transport,
                 self,
-                tls.context,
+                tls.usual_context,
                 server_hostname=tls_name(tls.server_name or host),
                 ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT,
             )
@@ -153,6 +153,31 @@ async def open_connection(create: Callable[..., Awaitable[object]], *arguments: 
         vars(connection).pop("_transport", None)  # uvloop has closed it, but leaves the two in a cycle.
         raise
     return connection
+
+
+def tls_options(context: ssl.SSLContext, server_name: str) -> dict[str, Any]:
+    """Return the options of `open_connection` for TLS."""
+    return {"ssl": context, "server_hostname": tls_name(server_name), "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT}
+
+
+async def open_tcp(host: str, port: int, tls: Tls | None) -> Connection:
+    """Connect to a host, and again if it needs the fallback of `tls`. Raises OSError, ValueError."""
+
+    async def attempt(options: dict[str, Any]) -> Connection:
+        target = await connection_target(host, port)
+        return await open_connection(asyncio.get_running_loop().create_connection, **target, **options)
+
+    if tls is None:
+        return await attempt({})
+    name = tls.server_name or host
+    if tls.fallback is not None and (host, port) not in tls.fallback.servers:
+        try:
+            return await attempt(tls_options(tls.context, name))
+        except ssl.SSLCertVerificationError:
+            raise
+        except (ssl.SSLError, ConnectionResetError):  # Some servers close the connection without an alert.
+            tls.fallback.add_server(host, port)
+    return await attempt(tls_options(tls.usual_context, name))
 
 
 async def connect_socket(path: str) -> Connection:
@@ -198,17 +223,9 @@ def _default_tls() -> Tls:
 
 async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) -> Connection:
     """Connect to a host. Raises ExchangeError."""
-    tls_options: dict[str, Any] = {}
-    if tls is not None:
-        tls_options = {
-            "ssl": tls.context,
-            "server_hostname": tls_name(tls.server_name or host),
-            "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT,
-        }
     try:
         async with asyncio.timeout(timeout):
-            target = await connection_target(host, port)
-            connection = await open_connection(asyncio.get_running_loop().create_connection, **target, **tls_options)
+            connection = await open_tcp(host, port, tls)
     except (OSError, ValueError) as error:  # An invalid server name is a ValueError.
         raise ExchangeError(dial_text("tcp", await describe_address(host, port, error), error)) from None
     if tls is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 SAFE_METHODS = ("GET", "HEAD")
 """The methods that may be repeated. A PUT of Consul's API may create a token or a session each time."""
 USER_AGENT = "lictor"
+MAX_FALLBACK_SERVERS = 4096
 _PORTS = {"http": 80, "https": 443}
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z\-]+")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
@@ -29,6 +30,21 @@ _KEEP_METHOD = (307, 308)
 _CREDENTIALS = ("authorization", "cookie", "cookie2", "x-consul-token", "x-vault-token")
 
 
+class TlsFallback:
+    """The usual context, for servers that refuse one with only `rpc.contexts.CHEAP_GROUP`; it is created on demand."""
+
+    def __init__(self, create_context: Callable[[], ssl.SSLContext]) -> None:
+        self.get_context = functools.cache(create_context)
+        self.servers: set[tuple[str, int]] = set()
+        """The hosts and ports that need it."""
+
+    def add_server(self, host: str, port: int) -> None:
+        """Remember that a server needs it."""
+        if len(self.servers) >= MAX_FALLBACK_SERVERS:
+            self.servers.clear()
+        self.servers.add((host, port))
+
+
 class Tls(NamedTuple):
     """The TLS settings for HTTPS; if `server_name` is "", the certificate must match the URL's host."""
 
@@ -36,6 +52,12 @@ class Tls(NamedTuple):
     server_name: str = ""
     uri: str = ""
     """If it is set, `http_client.connection` requires it as the certificate's only URI."""
+    fallback: TlsFallback | None = None
+
+    @property
+    def usual_context(self) -> ssl.SSLContext:
+        """The context for a handshake that is not repeated. Raises OSError if it has to be created."""
+        return self.context if self.fallback is None else self.fallback.get_context()
 
 
 class Request(NamedTuple):

@@ -175,12 +175,11 @@ async def probe_grpc(check: CheckType, tools: ProbeContext) -> Result:
     path = Path(unquote(address.removeprefix(_UNIX))) if _is_socket(address) else None
     call = HealthCall(address, service, check.grpc_use_tls, seconds, server_name or ("localhost" if path else ""))
     try:
-        context, name = None, ""
+        tls = None
         if check.grpc_use_tls:
-            context = tools.tls_context(check, "h2")
-            name = tools.server_name(check, "localhost" if path else split_address(address)[0])
+            tls = tools.compose_tls(check, "localhost" if path else split_address(address)[0], "h2")
         async with asyncio.timeout(seconds):
-            await run_exchange(call, path or address, context, name)
+            await run_exchange(call, path or address, tls)
     except TimeoutError:
         return CRITICAL, format_status(4, "context deadline exceeded")
     except (DialError, OSError, ValueError) as error:

@@ -57,12 +57,11 @@ async def probe_h2ping(check: CheckType, tools: ProbeContext) -> Result:
     """Run an H2PING check once, with TLS unless `h2ping_use_tls` is false."""
     ping = PingExchange(os.urandom(8))
     try:
-        context, name = None, ""
+        tls = None
         if check.h2ping_use_tls:
-            context = tools.tls_context(check, "h2")
-            name = tools.server_name(check, split_address(check.h2ping)[0])
+            tls = tools.compose_tls(check, split_address(check.h2ping)[0], "h2")
         async with asyncio.timeout(probe_timeout(check)):
-            await run_exchange(ping, check.h2ping, context, name)
+            await run_exchange(ping, check.h2ping, tls)
     except TimeoutError:
         return CRITICAL, "HTTP2 ping failed: context deadline exceeded"
     except (DialError, OSError, ValueError) as error:

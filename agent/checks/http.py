@@ -5,7 +5,7 @@ import asyncio
 from agent.checks.probe import OutputTail, ProbeContext, Result, probe_timeout
 from agent.config.urls import fill_empty_host, redact_password
 from http_client.client import Response, send
-from http_client.request import Request, Tls
+from http_client.request import Request
 from http_client.response import ExchangeError
 from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType
@@ -27,7 +27,7 @@ async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
         tls = None
         # A redirect may lead from http to https. Checks without TLS settings share one context, as it is large.
         if check.http.lower().startswith("https") or tools.tls or check.tls_skip_verify or check.tls_server_name:
-            tls = Tls(tools.tls_context(check), tools.server_name(check, ""))
+            tls = tools.compose_tls(check, "")
         async with asyncio.timeout(probe_timeout(check)) as time, send(request, tls, redirects) as response:
             end = time.when()
             time.reschedule(None)  # Errors in the body do not change the status.

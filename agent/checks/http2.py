@@ -1,11 +1,11 @@
 """HTTP/2 for checks: an exchange is sans-IO; `run_exchange` connects it to a socket."""
 
 import asyncio
-import ssl
 from pathlib import Path
 from typing import Protocol
 
 from agent.checks.dial import dial, dial_unix
+from http_client.request import Tls
 from http_client.response import ExchangeError
 
 MAX_RECEIVED = 1 << 20
@@ -29,17 +29,15 @@ class Exchange(Protocol):
         """Fail the exchange because the connection is closed."""
 
 
-async def run_exchange(
-    exchange: Exchange, address: str | Path, context: ssl.SSLContext | None, server_name: str
-) -> None:
+async def run_exchange(exchange: Exchange, address: str | Path, tls: Tls | None) -> None:
     """Run an exchange with `host:port` or a Unix socket until it is finished. The caller sets the timeout.
 
     Raises DialError when the connection fails.
     """
     if isinstance(address, Path):
-        connection = await dial_unix(address, context, server_name)
+        connection = await dial_unix(address, tls)
     else:
-        connection = await dial(address, context, server_name)
+        connection = await dial(address, tls)
     received = 0
     try:
         connection.write(exchange.start())
@@ -49,8 +47,10 @@ async def run_exchange(
             if not data or received > MAX_RECEIVED:
                 exchange.connection_lost("EOF" if not data else "too much data")
                 return
-            connection.write(exchange.receive(data))
-            await asyncio.sleep(0)  # A server that never stops sending must not block the event loop.
+            response = exchange.receive(data)
+            if not exchange.is_finished:
+                connection.write(response)
+                await asyncio.sleep(0)  # A server that never stops sending must not block the event loop.
     except ExchangeError as error:
         exchange.connection_lost(str(error))
     finally:

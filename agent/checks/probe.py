@@ -3,11 +3,21 @@
 import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from connect_proxy.identity import load_from_memory
+from http_client.request import Tls, TlsFallback
 from model.go.durations import SECOND
 from model.structs.catalog import CheckType
-from rpc.contexts import VERSIONS, AuthorityError, skip_verification, trusting_context, use_certificate
+from rpc.contexts import (
+    CHEAP_GROUP,
+    VERSIONS,
+    AuthorityError,
+    choose_groups,
+    skip_verification,
+    trusting_context,
+    use_certificate,
+)
 
 Result = tuple[str, str]
 """A status and an output."""
@@ -43,7 +53,7 @@ class ProbeContext:
 
     limit: int = DEFAULT_OUTPUT_LIMIT
     tls: AgentTls | None = None
-    _contexts: dict[tuple[bool, str], ssl.SSLContext] = field(default_factory=dict)
+    _contexts: dict[tuple[bool, str], tuple[ssl.SSLContext, TlsFallback | None]] = field(default_factory=dict)
 
     def output_limit(self, check: CheckType) -> int:
         """Return the maximum bytes of a check's output: its own limit, but never more than the agent's."""
@@ -57,37 +67,43 @@ class ProbeContext:
         """Return a second name to try if TLS fails: with the agent's TLS settings, a service may use its node's."""
         return self.tls.node_name if self.tls and not self.server_name(check, "") else ""
 
-    def tls_context(self, check: CheckType, protocol: str = "") -> ssl.SSLContext:
-        """Return the TLS context of a check; `protocol` is offered by ALPN.
+    def compose_tls(self, check: CheckType, host: str, protocol: str = "") -> Tls:
+        """Return the TLS settings of a check; `host` as in `server_name`, and `protocol` is offered by ALPN.
 
         Raises OSError when a file cannot be read.
         """
         key = (check.tls_skip_verify, protocol)
-        context = self._contexts.get(key)
-        if context is None:
-            context = self._contexts[key] = self._create_context(*key)
-        return context
+        if key not in self._contexts:
+            context, fallback = _create_context(self.tls, *key), None
+            # In TLS 1.2, the groups also limit the curve of the agent's own certificate.
+            if CHEAP_GROUP and not (self.tls and (self.tls.certificate or self.tls.cert_file)):
+                choose_groups(context, [CHEAP_GROUP])
+                fallback = TlsFallback(partial(_create_context, self.tls, *key))
+            self._contexts[key] = context, fallback
+        context, fallback = self._contexts[key]
+        return Tls(context, self.server_name(check, host), fallback=fallback)
 
-    def _create_context(self, skip_verify: bool, protocol: str) -> ssl.SSLContext:
-        agent_tls = self.tls or AgentTls()
-        try:
-            context = trusting_context(agent_tls.ca_file, agent_tls.ca_path)
-        except AuthorityError as error:
-            raise OSError(f"{error.key}: {error}") from None
-        if agent_tls.roots:
-            context.load_verify_locations(cadata=agent_tls.roots)
-        if VERSIONS[agent_tls.min_version] < context.minimum_version:
-            context.minimum_version = VERSIONS[agent_tls.min_version]
-            context.set_ciphers("DEFAULT:@SECLEVEL=0")  # Other levels allow no signatures for these versions.
-        if skip_verify:
-            skip_verification(context)
-        if agent_tls.certificate:
-            load_from_memory(context, agent_tls.certificate, agent_tls.key)
-        elif agent_tls.cert_file:
-            use_certificate(context, agent_tls.cert_file, agent_tls.key_file)
-        if protocol:
-            context.set_alpn_protocols([protocol])
-        return context
+
+def _create_context(own_tls: AgentTls | None, skip_verify: bool, protocol: str) -> ssl.SSLContext:
+    agent_tls = own_tls or AgentTls()
+    try:
+        context = trusting_context(agent_tls.ca_file, agent_tls.ca_path)
+    except AuthorityError as error:
+        raise OSError(f"{error.key}: {error}") from None
+    if agent_tls.roots:
+        context.load_verify_locations(cadata=agent_tls.roots)
+    if VERSIONS[agent_tls.min_version] < context.minimum_version:
+        context.minimum_version = VERSIONS[agent_tls.min_version]
+        context.set_ciphers("DEFAULT:@SECLEVEL=0")  # Other levels allow no signatures for these versions.
+    if skip_verify:
+        skip_verification(context)
+    if agent_tls.certificate:
+        load_from_memory(context, agent_tls.certificate, agent_tls.key)
+    elif agent_tls.cert_file:
+        use_certificate(context, agent_tls.cert_file, agent_tls.key_file)
+    if protocol:
+        context.set_alpn_protocols([protocol])
+    return context
 
 
 Probe = Callable[[CheckType, ProbeContext], Awaitable[Result]]

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable
 from functools import partial
@@ -39,6 +40,8 @@ INITIAL_RATE = 10.0
 EAGER_INTERVAL = 1.0
 MAX_EAGER_RUNS = 600
 """Seconds between the runs of an eager check until it first passes, and the maximum number of such runs."""
+TICKS_PER_INTERVAL, LONGEST_TICK = 100, 0.1
+"""A check that is due waits for the next tick, which lasts this part of its interval, and at most these seconds."""
 ALIAS_REFRESH_INTERVAL = 60.0
 """Seconds after which a local alias is evaluated again without a change."""
 
@@ -85,6 +88,8 @@ class CheckRunner:
         self._timers: dict[ScopedID, asyncio.TimerHandle] = {}
         self._definitions: dict[ScopedID, CheckType] = {}
         self._status: dict[ScopedID, str] = {}
+        self._ticks: dict[float, asyncio.Event] = {}
+        """The next tick of each length, if a check waits for it."""
         self._tasks = Tasks(log)
 
     def is_active(self, check: CheckType) -> bool:
@@ -220,7 +225,18 @@ class CheckRunner:
             eager_runs = 0 if status == PASSING else max(0, eager_runs - 1)
             pause = random.uniform(spread, interval) if immediately else interval
             await asyncio.sleep(min(pause, EAGER_INTERVAL) if eager_runs else pause)
+            await self._wait_for_tick(min(interval / TICKS_PER_INTERVAL, LONGEST_TICK))
             immediately = False
+
+    async def _wait_for_tick(self, length: float) -> None:
+        """Wait for the next multiple of `length` seconds. Checks that run together share the process's wake-ups."""
+        tick = self._ticks.get(length)
+        if tick is None:
+            tick, loop = asyncio.Event(), asyncio.get_running_loop()
+            self._ticks[length] = tick
+            loop.call_at(math.ceil(loop.time() / length) * length, lambda: self._ticks.pop(length).set())
+        await tick.wait()
+        await checkpoint()
 
     def _report(self, check_id: ScopedID, status: str, output: str) -> None:
         if status != self._status.get(check_id, CRITICAL):

@@ -11,13 +11,12 @@ from model.structs.catalog import CheckType
 
 async def probe_tcp(check: CheckType, tools: ProbeContext) -> Result:
     """Run a TCP check once."""
-    context, name = None, ""
+    tls = None
     try:
         if check.tcp_use_tls:
-            context = tools.tls_context(check)
-            name = tools.server_name(check, split_address(check.tcp)[0])
+            tls = tools.compose_tls(check, split_address(check.tcp)[0])
         async with asyncio.timeout(probe_timeout(check)):
-            connection = await dial(check.tcp, context, name)
+            connection = await dial(check.tcp, tls)
     except TimeoutError:
         return CRITICAL, f"dial tcp {check.tcp}: i/o timeout"
     except DialError as error:

@@ -417,7 +417,7 @@ async def test_a_check_drops_the_final_dot_of_its_server_name(files: Files) -> N
         lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=server_context(files)
     ) as listener:
         address = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-        (await dial(address, trusting_context(str(files.certificate)), "db.test.")).close()
+        (await dial(address, Tls(trusting_context(str(files.certificate)), "db.test."))).close()
 
 
 @both
