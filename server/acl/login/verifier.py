@@ -42,7 +42,7 @@ T = TypeVar("T")
 TYPES = (AWS_IAM, JWT, KUBERNETES)
 """In Consul's order; its Enterprise edition has `oidc`, too."""
 MAX_SOURCES = 128
-"""Maximum auth methods whose keys are cached."""
+"""Maximum auth methods whose settings and keys are cached."""
 LOGIN_TIMEOUT = 30.0
 """Seconds that a login may take in total."""
 MAX_REQUESTS = 32
@@ -88,6 +88,7 @@ class Verifier:
         self._clock = clock
         self._slots = asyncio.Semaphore(MAX_REQUESTS)
         self._sources: OrderedDict[tuple[str, str], tuple[JwtSettings, KeySource]] = OrderedDict()
+        self._settings: dict[tuple[str, str], tuple[ACLAuthMethod, Any]] = {}
         self._secret = secrets.token_bytes(32)
         """Seals the state of logins at OpenID providers."""
 
@@ -130,15 +131,27 @@ class Verifier:
 
     async def _verify(self, method: ACLAuthMethod, bearer_token: str) -> Identity:
         if method.type == JWT:
-            settings = jwt_settings.read_settings(method.config)
+            settings = self._read_settings(method, jwt_settings.read_settings)
             return claims.map_claims(settings, await self._claims(method, settings, bearer_token))
         if method.type == KUBERNETES:
-            return await self._verify_kubernetes(kubernetes.read_settings(method.config), bearer_token)
+            return await self._verify_kubernetes(self._read_settings(method, kubernetes.read_settings), bearer_token)
         if method.type == AWS_IAM:
-            return await self._verify_aws(aws_settings.read_settings(method.config), bearer_token)
+            return await self._verify_aws(self._read_settings(method, aws_settings.read_settings), bearer_token)
         if method.type == OIDC:
             raise LoginRefused("this auth method requires a login in a browser: use its auth URL")
         raise InvalidSettings(f'auth method type "{method.type}" is not supported')
+
+    def _read_settings(self, method: ACLAuthMethod, read: Callable[[dict[str, Any] | None], T]) -> T:
+        """Return the settings of an auth method, whose keys are slow to parse. Raises InvalidSettings."""
+        key = method.namespace, method.name
+        entry = self._settings.get(key)
+        if entry is None or entry[0] is not method:  # Each write replaces the row.
+            entry = method, read(method.config)
+            if len(self._settings) >= MAX_SOURCES:
+                self._settings.clear()
+            self._settings[key] = entry
+        settings: T = entry[1]
+        return settings
 
     async def authorization_url(self, method: ACLAuthMethod, login: LoginAttempt) -> str:
         """Return the login URL of an auth method's OpenID provider. Raises LoginRefused, or InvalidSettings."""

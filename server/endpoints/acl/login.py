@@ -18,6 +18,7 @@ from model.structs.acl import (
     ACLAuthMethodListRequest,
     ACLAuthMethodListResponse,
     ACLAuthMethodListStub,
+    ACLBindingRule,
     ACLLink,
     ACLLoginRequest,
     ACLLogoutRequest,
@@ -50,6 +51,8 @@ log = logging.getLogger("lictor.acl")
 _LOGIN_DESCRIPTION = "token created via login"
 MAX_META = 64 << 10
 """Maximum size of a login's metadata, in bytes."""
+MAX_QUICK_RULES, MAX_QUICK_TEXT = 16, 2048
+"""Up to this many binding rules, with this many characters in them and in the claims, need no thread."""
 
 
 @write("ACL.Login")
@@ -80,10 +83,12 @@ async def _create_login_token(
         # The method and its rules may have changed during the verification.
         method = _current_method(context, method)
         rules, _ = context.fsm.store.acl.binding_rules(method.name, namespace=method.namespace)
+
+        def bind() -> tuple[list[Binding], Stored]:
+            return compute_bindings(rules, identity), token_namespace(method, identity)
+
         # The Kubernetes controller writes one for each service: parsing thousands of selectors takes a while.
-        bindings, namespace = await asyncio.to_thread(
-            lambda: (compute_bindings(rules, identity), token_namespace(method, identity))
-        )
+        bindings, namespace = bind() if _is_quick_to_bind(method, rules, identity) else await asyncio.to_thread(bind)
     except (LoginRefused, InvalidSettings) as error:
         raise RpcError(str(error)) from None
     if bindings:
@@ -123,6 +128,17 @@ async def _create_login_token(
     created = await create_token(context, token, from_login=True)
     log.info("created a token for a login: accessor=%s auth_method=%s", created.accessor_id, method.name)
     return created
+
+
+def _is_quick_to_bind(method: ACLAuthMethod, rules: list[ACLBindingRule], identity: Identity) -> bool:
+    """Return whether there are so few rules and claims that handing them to a thread would cost more."""
+    if len(rules) > MAX_QUICK_RULES or method.namespace_rules:
+        return False
+    selectors = "".join(rule.selector for rule in rules)
+    if "matches" in selectors:  # Even a short pattern may be slow to compile.
+        return False
+    templates = [rule.bind_name + (rule.bind_vars.name if rule.bind_vars else "") for rule in rules]
+    return len(selectors) + sum(map(len, templates)) + len(repr(identity.fields)) <= MAX_QUICK_TEXT
 
 
 def _login_namespace(context: Context, named: str) -> Stored:

@@ -198,11 +198,16 @@ def _prepare_all(
 ) -> tuple[list[TxnOp], list[TxnError]]:
     prepared, errors = [], []
     spellings = Spellings(context.fsm.store.catalog)
+    namespaces: dict[str, Stored] = {}
+
+    def find_namespace(named: str) -> Stored:
+        if named not in namespaces:
+            namespaces[named] = scope(context, args, named).namespace
+        return namespaces[named]
+
     for position, op in enumerate(args.ops or ()):
         try:
-            op, namespace = _place(
-                context.fsm.store, op, args.namespace, lambda named: scope(context, args, named).namespace
-            )
+            op, namespace = _place(context.fsm.store, op, args.namespace, find_namespace)
             prepared.append(_prepare_operation(context, spellings.resolve_operation(op), authz.within(namespace)))
             if namespace and is_write(op):
                 context.fsm.store.namespaces.require_writable(namespace)

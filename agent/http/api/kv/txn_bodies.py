@@ -77,6 +77,8 @@ def _one_op(raw: Any, limit: int) -> TxnOp:
             raise JsonError(f'json: unknown field "{key}"')
         if value is None:
             continue
+        if kind == "kv" and len(raw) == 1:
+            return TxnOp(kv=_parse_kv_op(value, limit))
         if kind == "kv":
             ops["kv"] = _parse_kv_op(value, limit)
         else:
