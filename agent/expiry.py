@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Iterator
 
 from agent.agent import Agent
+from agent.http.api.kv.entry_json import ENTRY_BLOCKS
 from eventloop.fairness import checkpoint
 
 INTERVAL = 240.0
@@ -23,6 +24,7 @@ async def expire_periodically(agent: Agent) -> None:
 
 def _expire(agent: Agent) -> Iterator[None]:
     yield from agent.dns.expire()
+    yield from ENTRY_BLOCKS.expire()
     if agent.http.responses is not None:
         yield from agent.http.responses.heads.expire()
     if agent.server is not None:
