@@ -309,11 +309,10 @@ class Client(SubscribingCaller):
         Raises RpcError, ConnectionError.
         """
         address = self.router.pick(asyncio.get_running_loop().time())
-        if isinstance(self.gossip, Attachment):
-            log_format = self.gossip.log_format
-        else:
-            log_format = self._log_formats.get(address or "")
-        if address is None or self.is_limited or (log_format or 0) < LogFormat.RELEASE_0_9:
+        if address is None or self.is_limited:
+            return MissingNamesResponse()
+        log_format = self.gossip.log_format if isinstance(self.gossip, Attachment) else self._log_formats.get(address)
+        if (log_format or 0) < LogFormat.RELEASE_0_9:
             return MissingNamesResponse()
         _CALLS.add()
         reply: MissingNamesResponse = await self.pool.call(address, "Internal.MissingNames", args)

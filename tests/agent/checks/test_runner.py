@@ -319,3 +319,23 @@ async def test_first_runs_are_staggered_according_to_the_number_of_checks(
         )
     await asyncio.wait_for(all_wait.wait(), 60)
     assert set(delays) == {spread}
+
+
+async def test_checks_that_are_due_wait_for_the_same_tick(world: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    runner, seen, _ = world
+    real_sleep, timers = asyncio.sleep, []
+
+    async def probe(check: CheckType, tools: ProbeContext) -> Result:
+        return "passing", ""
+
+    monkeypatch.setitem(runner_module.PROBES, "tcp", probe)
+    monkeypatch.setattr(runner_module.asyncio, "sleep", lambda seconds: real_sleep(0))
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_at", lambda when, callback: timers.append(callback))
+    for name in "abc":
+        runner.add(ScopedID(name), a_check(TCP="x:1", Interval="10s"), "passing")
+    for runs in (1, 2):
+        for _ in range(100):
+            await real_sleep(0)
+        assert (len(seen), len(timers)) == (3 * runs, runs)
+        timers[-1]()
+    monkeypatch.undo()

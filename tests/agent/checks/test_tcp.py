@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.checks import probe
 from agent.checks.probe import AgentTls, ProbeContext
 from agent.checks.tcp import probe_tcp
 from tests.agent.checks.counterparts import Files, a_check, certificate_for_loopback, raw_server, server_context
@@ -101,3 +102,27 @@ async def test_a_handshake_that_never_ends_is_cut_off() -> None:
     async with raw_server(talk) as address:
         check = a_check(TCP=address, TCPUseTLS=True, TLSSkipVerify=True, Timeout="100ms")
         assert await probe_tcp(check, ProbeContext()) == ("critical", f"dial tcp {address}: i/o timeout")
+
+
+@pytest.mark.parametrize("curve", ["prime256v1", "secp384r1"])
+async def test_a_server_without_the_cheap_group_passes(
+    curve: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(probe, "CHEAP_GROUP", "P-256")
+    files, hellos = certificate_for_loopback(tmp_path), []
+    context = server_context(files)
+    context.set_ecdh_curve(curve)
+    context.sni_callback = lambda connection, name, _: hellos.append(connection)
+    tools = ProbeContext(tls=AgentTls(ca_file=str(files.certificate)))
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context) as server:
+        check = a_check(TCP=f"127.0.0.1:{server.sockets[0].getsockname()[1]}", TCPUseTLS=True, TLSServerName="db.test")
+        for _ in range(3):
+            assert (await probe_tcp(check, tools))[0] == "passing"
+    assert len(set(hellos)) == (3 if curve == "prime256v1" else 4), "only the first handshake is repeated"
+
+
+def test_a_check_with_a_certificate_offers_all_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(probe, "CHEAP_GROUP", "P-256")
+    files = certificate_for_loopback(tmp_path)
+    own = AgentTls(ca_file=str(files.certificate), cert_file=str(files.both))
+    assert ProbeContext(tls=own).compose_tls(a_check(TCP="a:1"), "a").fallback is None

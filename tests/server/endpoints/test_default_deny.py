@@ -30,6 +30,7 @@ from model.structs.acl import (
     ACLToken,
 )
 from model.structs.catalog import HealthCheck, Node, NodeService
+from model.structs.catalog_rpc import CatalogName
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import FederationState
 from model.structs.connect import CAConfiguration
@@ -312,6 +313,7 @@ CASES: dict[str, list[Case]] = {
     ],
     "Internal.ProxyReports": [Case(REFUSED, {"service": "veiled", "nodes": ["node1"]})],
     "Internal.MeshCalls": [Case(NOTHING)],
+    "Internal.MissingNames": [Case(NOTHING, {"names": [CatalogName(service="veiled"), CatalogName(node=OTHER)]})],
     "Internal.NodeDump": [Case(NOTHING)],
     "Internal.NodeInfo": [Case(NOTHING, {"node": OTHER})],
     "Internal.PeeredUpstreams": [Case(NOTHING)],
@@ -503,6 +505,7 @@ async def test_callers_without_permission_get_nothing_protected(veiled: Veiled, 
 
 
 _EMPTY = (
+    "Internal.MissingNames",  # Its reply has no names; see tests/agent/dns/test_missing_names.py.
     "ConfigEntry.PolicyWarnings",
     *("Namespace.List", "Traffic.Pairs", "Traffic.Series"),
     *("ACL.PolicyResolve", "ACL.RoleResolve", "ACL.TokenRead"),

@@ -446,3 +446,36 @@ async def test_a_private_key_needs_upgraded_servers_and_is_redacted() -> None:
     for secret, shown in ((reader.secret_id, "<hidden>"), (ROOT, key)):
         method = (await server.call("ACL.AuthMethodRead", auth_method_name="corp", token=secret)).auth_method
         assert method.config == {**config, "oidcclientassertion": [{"privatekey": [{"PEMKEY": shown}]}]}
+
+
+async def test_settings_are_parsed_once_for_each_write_of_a_method(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = await started()
+    await server.method()
+    await server.rule()
+    await server.login()
+    with monkeypatch.context() as patch:
+        patch.setattr("server.acl.login.jwt_settings.read_settings", None)
+        await server.login()
+    await server.method(config={**CONFIG, "BoundIssuer": "another"})
+    assert "issuer" in await refusal(server.login())
+
+
+@pytest.mark.parametrize(
+    ("rules", "selector", "groups", "needs_thread"),
+    [(2, "dev in list.groups", 1, False), (17, "", 1, True), (1, "value.svc matches web", 1, True), (1, "", 400, True)],
+)
+async def test_only_many_rules_or_claims_are_bound_in_a_thread(
+    rules: int, selector: str, groups: int, needs_thread: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, threads = await started(), []
+    await server.method()
+    for _ in range(rules):
+        await server.rule(selector=selector)
+
+    async def to_thread(work: Any) -> Any:
+        threads.append(work)
+        return work()
+
+    monkeypatch.setattr("asyncio.to_thread", to_thread)
+    assert (await server.login(server.token_of(groups=["dev"] * groups))).service_identities
+    assert bool(threads) == needs_thread
