@@ -93,7 +93,7 @@ SHARED = {
         *("ACL.PolicyBatchRead", "ACL.PolicyResolve", "ACL.RoleBatchRead", "ACL.RoleResolve", "ACL.TokenBatchRead"),
     ),
     "only for tokens that may read everything": ("ConfigEntry.GetManual",),
-    "shared rows, or never blocking": ("ACL.LoginHoldRead", "PreparedQuery.", "Txn.Read"),
+    "shared rows, or never blocking": ("ACL.LoginHoldRead", "Internal.MissingNames", "PreparedQuery.", "Txn.Read"),
 }
 """The beginnings of the reads that are not about one namespace."""
 NARROWED_BY_INTENTIONS = {"Internal.IntentionUpstreams", "Internal.IntentionUpstreamsDestination"}
