@@ -9,7 +9,7 @@ import errno
 import queue
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
@@ -34,6 +34,26 @@ def run_detached(function: Callable[[], T]) -> asyncio.Future[T]:
             raise OSError(errno.EAGAIN, "cannot start a thread") from None
     inbox.put((function, future))
     return future
+
+
+class CreatedInThread(Generic[T]):
+    """A value that takes too long to create on the event loop. It is created once, when it is first needed."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create, self._lock = create, threading.Lock()
+        self._value: T | None = None
+
+    async def get(self) -> T:
+        """Return the value. Raises what its creation raises; the next call then tries again."""
+        if self._value is not None:
+            return self._value
+        return await asyncio.to_thread(self._create_once)
+
+    def _create_once(self) -> T:
+        with self._lock:
+            if self._value is None:
+                self._value = self._create()
+            return self._value
 
 
 def _work(inbox: queue.SimpleQueue[_Job]) -> None:

@@ -2,13 +2,13 @@
 
 import asyncio
 import contextlib
-import functools
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
 from eventloop.resolver import connection_target, resolve_host
+from eventloop.threads import CreatedInThread
 from http_client.keepalive import enable_keepalive
 from http_client.proxies import is_address
 from http_client.request import Route, Tls
@@ -23,6 +23,8 @@ MAX_READ = 16 << 10
 """Maximum bytes per read: each byte may be a separate chunk, and parsing many chunks blocks the event loop."""
 TLS_SHUTDOWN_TIMEOUT = 1.0
 """Seconds to wait for the server's TLS shutdown."""
+_DEFAULT_TLS = CreatedInThread(lambda: Tls(trusting_context()))
+"""With the system's CA certificates, which are slow to load."""
 DESCRIBE_TIMEOUT = 0.1
 """Timeout in seconds for a name lookup that is only needed for an error message."""
 
@@ -192,13 +194,15 @@ async def connect(route: Route, tls: Tls | None, timeout: float | None = None) -
     """Open a connection that is ready for the route's request, within `timeout` seconds. Raises ExchangeError."""
     target, proxy = route.target, route.proxy
     if proxy is None:
-        return await _dial(route.host, route.port, (tls or _default_tls()) if target.secure else None, timeout)
-    connection = await _dial(route.host, route.port, _default_tls() if proxy.secure else None, timeout)
+        return await _dial(
+            route.host, route.port, (tls or await _DEFAULT_TLS.get()) if target.secure else None, timeout
+        )
+    connection = await _dial(route.host, route.port, await _DEFAULT_TLS.get() if proxy.secure else None, timeout)
     try:
         if route.is_tunnel:
             await _negotiate(connection, open_tunnel(proxy, target.host, target.port))
             if target.secure:
-                await connection.start_tls(tls or _default_tls(), target.host)
+                await connection.start_tls(tls or await _DEFAULT_TLS.get(), target.host)
     except BaseException:
         connection.close()
         raise
@@ -213,12 +217,6 @@ async def _negotiate(connection: Connection, steps: Steps[None]) -> None:
             data = steps.send(await connection.read())
     except StopIteration:
         pass
-
-
-@functools.cache
-def _default_tls() -> Tls:
-    """Return TLS settings with the system's CA certificates, which are slow to load."""
-    return Tls(trusting_context())
 
 
 async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) -> Connection:

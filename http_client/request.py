@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
@@ -31,10 +31,10 @@ _CREDENTIALS = ("authorization", "cookie", "cookie2", "x-consul-token", "x-vault
 
 
 class TlsFallback:
-    """The usual context, for servers that refuse one with only `rpc.contexts.CHEAP_GROUP`; it is created on demand."""
+    """The usual context, for servers that refuse one with only `rpc.contexts.CHEAP_GROUP`."""
 
-    def __init__(self, create_context: Callable[[], ssl.SSLContext]) -> None:
-        self.get_context = functools.cache(create_context)
+    def __init__(self, context: ssl.SSLContext) -> None:
+        self.context = context
         self.servers: set[tuple[str, int]] = set()
         """The hosts and ports that need it."""
 
@@ -56,8 +56,8 @@ class Tls(NamedTuple):
 
     @property
     def usual_context(self) -> ssl.SSLContext:
-        """The context for a handshake that is not repeated. Raises OSError if it has to be created."""
-        return self.context if self.fallback is None else self.fallback.get_context()
+        """The context for a handshake that is not repeated."""
+        return self.context if self.fallback is None else self.fallback.context
 
 
 class Request(NamedTuple):

@@ -146,6 +146,11 @@ def _data_fields(kind: type) -> tuple[str, ...]:
     return tuple(name for name in getattr(kind, "__struct_fields__", ()) if name not in Meta.__struct_fields__)
 
 
+def is_empty(reply: Any) -> bool:
+    """Return whether a reply has nothing but metadata, as for a name or a key that does not exist."""
+    return isinstance(reply, Meta) and not any(getattr(reply, name) for name in _data_fields(reply.__class__))
+
+
 def size_of(reply: Any) -> int:
     """Estimate how many bytes a reply takes."""
     size = ROW_BYTES

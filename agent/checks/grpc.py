@@ -177,7 +177,7 @@ async def probe_grpc(check: CheckType, tools: ProbeContext) -> Result:
     try:
         tls = None
         if check.grpc_use_tls:
-            tls = tools.compose_tls(check, "localhost" if path else split_address(address)[0], "h2")
+            tls = await tools.compose_tls(check, "localhost" if path else split_address(address)[0], "h2")
         async with asyncio.timeout(seconds):
             await run_exchange(call, path or address, tls)
     except TimeoutError:

@@ -59,7 +59,7 @@ async def probe_h2ping(check: CheckType, tools: ProbeContext) -> Result:
     try:
         tls = None
         if check.h2ping_use_tls:
-            tls = tools.compose_tls(check, split_address(check.h2ping)[0], "h2")
+            tls = await tools.compose_tls(check, split_address(check.h2ping)[0], "h2")
         async with asyncio.timeout(probe_timeout(check)):
             await run_exchange(ping, check.h2ping, tls)
     except TimeoutError:

@@ -27,7 +27,7 @@ async def probe_http(check: CheckType, tools: ProbeContext) -> Result:
         tls = None
         # A redirect may lead from http to https. Checks without TLS settings share one context, as it is large.
         if check.http.lower().startswith("https") or tools.tls or check.tls_skip_verify or check.tls_server_name:
-            tls = tools.compose_tls(check, "")
+            tls = await tools.compose_tls(check, "")
         async with asyncio.timeout(probe_timeout(check)) as time, send(request, tls, redirects) as response:
             end = time.when()
             time.reschedule(None)  # Errors in the body do not change the status.

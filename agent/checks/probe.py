@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from connect_proxy.identity import load_from_memory
+from eventloop.threads import CreatedInThread
 from http_client.request import Tls, TlsFallback
 from model.go.durations import SECOND
 from model.structs.catalog import CheckType
@@ -53,7 +54,7 @@ class ProbeContext:
 
     limit: int = DEFAULT_OUTPUT_LIMIT
     tls: AgentTls | None = None
-    _contexts: dict[tuple[bool, str], tuple[ssl.SSLContext, TlsFallback | None]] = field(default_factory=dict)
+    _contexts: dict[tuple[bool, str], CreatedInThread[Tls]] = field(default_factory=dict)
 
     def output_limit(self, check: CheckType) -> int:
         """Return the maximum bytes of a check's output: its own limit, but never more than the agent's."""
@@ -67,21 +68,25 @@ class ProbeContext:
         """Return a second name to try if TLS fails: with the agent's TLS settings, a service may use its node's."""
         return self.tls.node_name if self.tls and not self.server_name(check, "") else ""
 
-    def compose_tls(self, check: CheckType, host: str, protocol: str = "") -> Tls:
+    async def compose_tls(self, check: CheckType, host: str, protocol: str = "") -> Tls:
         """Return the TLS settings of a check; `host` as in `server_name`, and `protocol` is offered by ALPN.
 
         Raises OSError when a file cannot be read.
         """
         key = (check.tls_skip_verify, protocol)
         if key not in self._contexts:
-            context, fallback = _create_context(self.tls, *key), None
-            # In TLS 1.2, the groups also limit the curve of the agent's own certificate.
-            if CHEAP_GROUP and not (self.tls and (self.tls.certificate or self.tls.cert_file)):
-                choose_groups(context, [CHEAP_GROUP])
-                fallback = TlsFallback(partial(_create_context, self.tls, *key))
-            self._contexts[key] = context, fallback
-        context, fallback = self._contexts[key]
-        return Tls(context, self.server_name(check, host), fallback=fallback)
+            self._contexts[key] = CreatedInThread(partial(_create_tls, self.tls, *key))
+        shared = await self._contexts[key].get()
+        return Tls(shared.context, self.server_name(check, host), fallback=shared.fallback)
+
+
+def _create_tls(own_tls: AgentTls | None, skip_verify: bool, protocol: str) -> Tls:
+    context = _create_context(own_tls, skip_verify, protocol)
+    # In TLS 1.2, the groups also limit the curve of the agent's own certificate.
+    if not CHEAP_GROUP or (own_tls and (own_tls.certificate or own_tls.cert_file)):
+        return Tls(context)
+    choose_groups(context, [CHEAP_GROUP])
+    return Tls(context, fallback=TlsFallback(_create_context(own_tls, skip_verify, protocol)))
 
 
 def _create_context(own_tls: AgentTls | None, skip_verify: bool, protocol: str) -> ssl.SSLContext:

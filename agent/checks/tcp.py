@@ -14,7 +14,7 @@ async def probe_tcp(check: CheckType, tools: ProbeContext) -> Result:
     tls = None
     try:
         if check.tcp_use_tls:
-            tls = tools.compose_tls(check, split_address(check.tcp)[0])
+            tls = await tools.compose_tls(check, split_address(check.tcp)[0])
         async with asyncio.timeout(probe_timeout(check)):
             connection = await dial(check.tcp, tls)
     except TimeoutError:

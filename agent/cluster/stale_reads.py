@@ -21,7 +21,7 @@ from model.go.durations import SECOND
 from model.store.clock_cache import ClockCache
 from model.structs.base import Meta, Query, index_of
 from rpc.pool import DEFAULT_QUERY_TIME
-from rpc.replies import bare_query, key_of, size_of
+from rpc.replies import bare_query, is_empty, key_of, size_of
 from rpc.router import Router, is_retryable, reset_index
 
 HEDGE_DELAY = 1.0
@@ -33,6 +33,8 @@ PAUSE, LONGEST_PAUSE = 0.2, 5.0
 
 MAX_BYTES = 32 << 20
 """Approximate memory limit for the last replies."""
+MAX_EMPTY_BYTES = 4 << 20
+"""The same for empty ones. They are kept apart, so that a flood of made-up names cannot push the others out."""
 
 Ask = Callable[[str, str, Query], Awaitable[Any]]
 """`(address, method, args) -> reply`; raises RpcError, ConnectionError."""
@@ -68,6 +70,7 @@ class StaleReads:
         self._ask = ask
         self._hold = min(hold, HOLD)
         self.last: ClockCache[_LastReply] | None = ClockCache(MAX_BYTES) if remember else None
+        self._last_empty = ClockCache[_LastReply](MAX_EMPTY_BYTES)
         self._attempts = Tasks()
 
     async def close(self) -> None:
@@ -82,11 +85,16 @@ class StaleReads:
     def store_reply(self, key: bytes, reply: Any, size: int) -> None:
         """The same, given the key of the read and the bytes of the reply."""
         if self.last is not None:
-            self.last.put(key, _LastReply(reply), size)
+            cache, other = (self._last_empty, self.last) if is_empty(reply) else (self.last, self._last_empty)
+            other.drop(key)
+            cache.put(key, _LastReply(reply), size)
 
     def _find_last_reply(self, method: str, args: Query) -> Any:
         """Return the last reply, marked with its age and without a known leader; None when there is none."""
-        last = self.last.entries.get(key_of(method, bare_query(args))) if self.last is not None else None
+        if self.last is None:
+            return None
+        key = key_of(method, bare_query(args))
+        last = self.last.entries.get(key) or self._last_empty.entries.get(key)
         if last is None:
             return None
         last.used = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from agent.checks import probe
 from agent.checks.probe import AgentTls, ProbeContext
 from agent.checks.tcp import probe_tcp
+from rpc.contexts import client_context
 from tests.agent.checks.counterparts import Files, a_check, certificate_for_loopback, raw_server, server_context
 
 
@@ -121,8 +123,20 @@ async def test_a_server_without_the_cheap_group_passes(
     assert len(set(hellos)) == (3 if curve == "prime256v1" else 4), "only the first handshake is repeated"
 
 
-def test_a_check_with_a_certificate_offers_all_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_check_with_a_certificate_offers_all_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe, "CHEAP_GROUP", "P-256")
     files = certificate_for_loopback(tmp_path)
     own = AgentTls(ca_file=str(files.certificate), cert_file=str(files.both))
-    assert ProbeContext(tls=own).compose_tls(a_check(TCP="a:1"), "a").fallback is None
+    assert (await ProbeContext(tls=own).compose_tls(a_check(TCP="a:1"), "a")).fallback is None
+
+
+async def test_the_authorities_are_loaded_once_and_not_on_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    threads = []
+    monkeypatch.setattr(probe, "CHEAP_GROUP", "")
+    monkeypatch.setattr(
+        probe, "trusting_context", lambda *_: threads.append(threading.current_thread()) or client_context()
+    )
+    tools = ProbeContext()
+    results = await asyncio.gather(*(tools.compose_tls(a_check(TCP="a:1"), "a") for _ in range(20)))
+    assert len({id(tls.context) for tls in results}) == 1
+    assert len(threads) == 1 and threads[0] is not threading.current_thread()

@@ -152,6 +152,22 @@ async def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert reads.last is not None and 10 < len(reads.last.entries) < 100 and reads.last.bytes <= 100_000
 
 
+async def test_made_up_names_do_not_push_out_real_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stale_reads, "MAX_BYTES", 100_000)
+    monkeypatch.setattr(stale_reads, "MAX_EMPTY_BYTES", 100_000)
+    servers = Servers(a=ConnectionRefusedError())
+    reads = StaleReads(servers.router, servers.ask, 0.0)
+    reads.record_reply("KVS.Get", KEY, holding(b"real"))
+    for number in range(1000):
+        reads.record_reply("KVS.Get", KeyRequest(key=f"{number}"), IndexedDirEntries(index=7))
+    assert (await read(reads)).entries[0].value == b"real"
+    assert not (await read(reads, KeyRequest(key="999", allow_stale=True))).entries
+    reads.record_reply("KVS.Get", KEY, IndexedDirEntries(index=8))
+    assert not (await read(reads)).entries, "the key was deleted"
+    reads.record_reply("KVS.Get", KEY, holding(b"again", 9))
+    assert (await read(reads)).entries[0].value == b"again"
+
+
 async def test_a_reply_without_an_index_is_cached_like_any_other() -> None:
     servers = Servers(a=["dc1", "dc2"])
     reads = StaleReads(servers.router, servers.ask, 60.0)
