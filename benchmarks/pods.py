@@ -1,94 +1,40 @@
 """Thousands of Pods: the cost of the Kubernetes controller, how soon a Pod appears in DNS, and bursts of changes.
 
 Uses a real API server with its endpoint controllers. The Pods run nothing: this process marks them ready, as kubelets
-do.
+do. The CPU time of a Pod's start is measured on a real node.
 """
 
 import asyncio
-import subprocess
-import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 from dnslib import DNSRecord
 
+from benchmarks.support.controlled_cluster import (
+    PER_NAMESPACE,
+    PER_SERVICE,
+    TIMEOUT,
+    IdlePod,
+    controlled_cluster,
+    fill,
+    for_all,
+)
 from benchmarks.support.measure import Figure, percentile, precise_cpu_seconds, resident_bytes
-from eventloop.launcher import COMMAND_LINE, compose_command
-from kubernetes_controller.annotation_names import STATUS
+from benchmarks.support.pod_start import measure_pod_start
 from kubernetes_controller.client.api import KubernetesApi
-from kubernetes_controller.client.kubeconfig import find_access
 from kubernetes_controller.client.objects import EndpointSlice
-from kubernetes_controller.controller import NAME
-from tests.support.kubernetes.control_plane import ControlPlane, need_kubernetes
-from tests.support.kubernetes.gateway_api import define
+from tests.support.kubernetes.control_plane import need_kubernetes
 
 DNS = ("127.0.0.1", 8600)
-PER_SERVICE = 5
-PER_NAMESPACE = 50
-AT_ONCE = 32
-"""Concurrent requests to the API server."""
 CHANGES = 200
 """The number of Pods whose time to appear in DNS is measured."""
 GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces"
-TIMEOUT = 900.0
-"""Overall timeout in seconds."""
 
 
-class _Pod(NamedTuple):
-    number: int
-
-    @property
-    def service(self) -> str:
-        return f"app-{self.number // PER_SERVICE}"
-
-    @property
-    def namespace(self) -> str:
-        return f"team-{self.number // PER_NAMESPACE}"
-
-    @property
-    def node(self) -> str:
-        return f"n{self.number % 50}"
-
-    @property
-    def path(self) -> str:
-        return f"/api/v1/namespaces/{self.namespace}/pods/pod-{self.number}"
-
-    @property
-    def address(self) -> str:
-        return f"10.{128 + (self.number >> 16)}.{self.number >> 8 & 255}.{self.number & 255}"
-
-    def document(self) -> dict[str, Any]:
-        """The Pod's manifest, after injection and binding to a node."""
-        about = {
-            "name": f"pod-{self.number}",
-            "labels": {"app": self.service, "all": "pods"},
-            "annotations": {STATUS: "injected"},
-        }
-        container = {"name": "app", "image": "app", "ports": [{"containerPort": 8080}]}
-        spec = {"nodeName": self.node, "serviceAccountName": "default", "containers": [container]}
-        return {"metadata": about, "spec": spec}
-
-    def status(self, ready: bool) -> dict[str, Any]:
-        conditions = [{"type": kind, "status": str(ready)} for kind in ("Ready", "ContainersReady")]
-        places = {"podIP": self.address, "podIPs": [{"ip": self.address}], "hostIP": f"10.0.0.{self.number % 50 + 1}"}
-        return {"status": {"phase": "Running", "conditions": conditions, **places}}
-
-
-async def _all(work: Callable[[Any], Awaitable[Any]], items: Iterator[Any]) -> None:
-    """Run `work` on each item, several at a time."""
-
-    async def some() -> None:
-        for item in items:
-            await work(item)
-
-    await asyncio.gather(*(some() for _ in range(AT_ONCE)))
-
-
-async def _addresses(pod: _Pod) -> set[str]:
+async def _addresses(pod: IdlePod) -> set[str]:
     """Resolve a Pod's service in DNS. Uses TCP, because a UDP response holds only some of many instances."""
     reader, writer = await asyncio.open_connection(*DNS)
     try:
@@ -100,22 +46,10 @@ async def _addresses(pod: _Pod) -> set[str]:
         writer.close()
 
 
-async def _until(pod: _Pod, there: bool) -> None:
+async def _until(pod: IdlePod, there: bool) -> None:
     async with asyncio.timeout(TIMEOUT):
         while (pod.address in await _addresses(pod)) != there:
             await asyncio.sleep(0.005)
-
-
-@contextmanager
-def _lictor(folder: Path, *words: str) -> Iterator[int]:
-    """Run one of lictor's processes; yields its PID."""
-    with (folder / f"{words[0]}.log").open("w") as log:
-        process = subprocess.Popen(compose_command(COMMAND_LINE, *words), stdout=log, stderr=log)
-    try:
-        yield process.pid
-    finally:
-        process.terminate()
-        process.wait(60)
 
 
 async def run(full: bool) -> list[Figure]:
@@ -129,48 +63,17 @@ async def run(full: bool) -> list[Figure]:
         print(missing)
         return []
     count = 5000 if full else 500
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        plane = stack.enter_context(ControlPlane(folder, None))
-        define(plane)
-        stack.enter_context(plane.island.inside())
-        stack.enter_context(_lictor(folder, "agent", "-dev", "-bind=127.0.0.1"))
-        words = ("-servers=127.0.0.1", "-http-port=8500", f"-kubeconfig={plane.kubeconfig}", "-port=8443", "-gateways")
-        pid = stack.enter_context(_lictor(folder, "kubernetes", "controller", *words))
-        api = KubernetesApi(find_access(str(plane.kubeconfig)))
-        try:
-            pods = [_Pod(number) for number in range(count)]
-            return [*await _measured(api, pid, pods), *await _flooded(api, pid, pods), *_long_turns(folder)]
-        finally:
-            await api.close()
+    async with controlled_cluster() as (api, pid, _, folder):
+        pods = [IdlePod(number) for number in range(count)]
+        figures = [*await _measured(api, pid, pods), *await _flooded(api, pid, pods), *_long_turns(folder)]
+    try:
+        figures.append(measure_pod_start())
+    except pytest.skip.Exception as missing:
+        print(missing)
+    return figures
 
 
-async def _fill(api: KubernetesApi, pods: list[_Pod]) -> None:
-    """Create all Pods, with their namespaces, Services and nodes."""
-
-    async def make_namespace(pod: _Pod) -> None:
-        await api.create("/api/v1/namespaces", {"metadata": {"name": pod.namespace}})
-        while not (await api.get(f"/api/v1/namespaces/{pod.namespace}/serviceaccounts"))["items"]:
-            await asyncio.sleep(0.1)
-
-    async def expose(pod: _Pod) -> None:
-        spec = {"selector": {"app": pod.service}, "ports": [{"port": 80, "targetPort": 8080}]}
-        await api.create(
-            f"/api/v1/namespaces/{pod.namespace}/services", {"metadata": {"name": pod.service}, "spec": spec}
-        )
-
-    async def start(pod: _Pod) -> None:
-        await api.create(f"/api/v1/namespaces/{pod.namespace}/pods", pod.document())
-        await api.merge(f"{pod.path}/status", pod.status(True))
-
-    for node in {pod.node for pod in pods}:
-        await api.create("/api/v1/nodes", {"metadata": {"name": node}})
-    await _all(make_namespace, iter(pods[::PER_NAMESPACE]))
-    await _all(expose, iter(pods[::PER_SERVICE]))
-    await _all(start, iter(pods))
-
-
-async def _delays(api: KubernetesApi, pods: list[_Pod]) -> tuple[list[float], list[float]]:
+async def _delays(api: KubernetesApi, pods: list[IdlePod]) -> tuple[list[float], list[float]]:
     """Return the seconds until a Pod is in DNS: from when it is ready, and from when its endpoint slice shows that."""
     told: dict[tuple[str, bool], float] = {}
 
@@ -195,13 +98,10 @@ async def _delays(api: KubernetesApi, pods: list[_Pod]) -> tuple[list[float], li
     return delays, own
 
 
-async def _measured(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figure]:
-    await api.create("/api/v1/namespaces/default/secrets", {"metadata": {"name": NAME}})
-    while "holderIdentity" not in str(await api.get("/apis/coordination.k8s.io/v1/namespaces/default/leases")):
-        await asyncio.sleep(0.1)  # It mirrors namespaces only if it finds no Pods at its first start.
+async def _measured(api: KubernetesApi, pid: int, pods: list[IdlePod]) -> list[Figure]:
     idle, used = resident_bytes(pid), precise_cpu_seconds(pid)
-    await _fill(api, pods)
-    await _all(lambda pod: _until(pod, True), iter(pods))
+    await fill(api, pods)
+    await for_all(lambda pod: _until(pod, True), iter(pods))
     filled = precise_cpu_seconds(pid)
     delays, own = await _delays(api, pods[:: len(pods) // CHANGES])
     changed = precise_cpu_seconds(pid)
@@ -219,7 +119,7 @@ async def _measured(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figu
     ]
 
 
-async def _flooded(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figure]:
+async def _flooded(api: KubernetesApi, pid: int, pods: list[IdlePod]) -> list[Figure]:
     """Create a Service of all Pods in each namespace, and two routes of a Gateway for each of the other Services."""
     targets = pods[::PER_SERVICE] * 2
 
@@ -252,7 +152,7 @@ async def _flooded(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figur
     spec = {"gatewayClassName": "lictor", "listeners": [listener]}
     gateway = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "edge"}}
     await api.create(f"{GATEWAY_API}/default/gateways", {**gateway, "spec": spec})
-    await _all(route, iter(range(len(targets))))
+    await for_all(route, iter(range(len(targets))))
     async with asyncio.timeout(TIMEOUT):
         for number in range(len(targets)):
             while not await is_accepted(number):
