@@ -10,7 +10,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from agent.cli.commands.kubernetes import pod_proxy
+from agent.cli.commands.kubernetes import pod_wait
 from agent.cli.flags import Flags
 from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.container_names import JOIN, SIDECAR, WAIT
@@ -206,9 +206,9 @@ def test_containers_wait_for_their_proxy_without_a_timeout(monkeypatch: pytest.M
         nonlocal seconds
         seconds += 60
 
-    monkeypatch.setattr(pod_proxy, "time", SimpleNamespace(sleep=sleep, monotonic=lambda: seconds))
-    monkeypatch.setattr(pod_proxy, "_is_ready", lambda address: address == "[::1]:21000" and seconds >= 3600)
-    assert pod_proxy.await_proxy(cast(Flags, {"number": 0})) == 0
+    monkeypatch.setattr(pod_wait, "time", SimpleNamespace(sleep=sleep, monotonic=lambda: seconds))
+    monkeypatch.setattr(pod_wait, "_is_ready", lambda address: address == "[::1]:21000" and seconds >= 3600)
+    assert pod_wait.await_proxy(cast(Flags, {"number": 0})) == 0
     assert seconds == 3600
 
 

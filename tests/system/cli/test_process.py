@@ -30,6 +30,24 @@ def test_offline_commands_import_little(words: list[str]) -> None:
     assert done.stderr.splitlines()[-1] == "[]"
 
 
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["kubernetes", "await-proxy"],
+        ["connect", "redirect-traffic", "-proxy-uid=5995", "-proxy-inbound-port=20000", "-dry-run"],
+    ],
+)
+def test_the_init_containers_of_a_pod_import_no_structs(words: list[str]) -> None:
+    script = (
+        "import sys; from lictor import main; from agent.cli.commands.kubernetes import pod_wait;"
+        "pod_wait._is_ready = bool; print(main(), 'msgspec' in sys.modules, file=sys.stderr)"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", script, *words], capture_output=True, text=True, timeout=60, check=True
+    )
+    assert done.stderr.splitlines()[-1] == "0 False"
+
+
 def test_completion_of_commands_imports_little() -> None:
     done = run(f"{sys.executable} -X importtime {LICTOR} lictor k lictor", COMP_LINE="lictor k", COMP_POINT="8")
     assert done.stdout == b"keygen\nkeyring\nkubernetes\nkv\n"

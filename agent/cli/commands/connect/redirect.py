@@ -30,7 +30,6 @@ from mesh.redirection import (
     compose_script,
     parse_probe,
 )
-from mesh.snapshot.settings import Settings
 from model.kinds import CONNECT_PROXY
 
 _LISTENER_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
@@ -66,6 +65,8 @@ def _collect_settings(flags: Flags) -> Redirection:
     inbound, outbound = flags["proxy-inbound-port"], flags["proxy-outbound-port"]
     open_ports = _parse_ports(flags["exclude-inbound-port"])
     if flags["proxy-id"]:
+        from mesh.snapshot.settings import Settings  # It would double the time of this command in every Pod.
+
         api = create_client(flags)
         proxy = fetch_proxy(api, flags["proxy-id"], flags["node-name"])
         if proxy.get("Kind") != CONNECT_PROXY:

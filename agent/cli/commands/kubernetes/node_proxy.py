@@ -15,7 +15,8 @@ from pathlib import Path
 from agent.cli.commands.connect.envoy import check_version, find_binary, with_traffic_key
 from agent.cli.commands.connect.envoy_hot_restart import drain_options
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
-from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
+from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, current_pod, read_file
+from agent.cli.commands.kubernetes.pod_wait import READY_PORT
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail

@@ -13,6 +13,7 @@ from agent.cli.commands.connect.envoy import check_version, exec_envoy, find_bin
 from agent.cli.commands.connect.envoy_hot_restart import drain_options
 from agent.cli.commands.connect.token_renewal import find_renewal, flush_options, serve_renewal, with_renewal
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool, namespace_of, pod_key_of
+from agent.cli.commands.kubernetes.pod_wait import READY_PORT
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
@@ -23,7 +24,6 @@ from mesh.envoy.versions import Release
 from model.go.errors import go_text
 from model.kinds import ServiceKind
 
-READY_PORT = 21000
 ADMIN_PORT = 19000
 RETRY_INTERVAL = 0.5
 """Initial seconds between attempts; grows to the maximum below."""
@@ -132,26 +132,3 @@ def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
             last_message = text
             print(text, file=sys.stderr, flush=True)
         time.sleep(backoff.next_delay())
-
-
-def await_proxy(flags: Flags) -> int:
-    """Wait until the proxy with this number and all lower-numbered ones are running.
-
-    There is no timeout: a Pod that started without its proxy would have no network, yet replace working Pods.
-    """
-    for number in range(flags["number"] + 1):
-        while not any(_is_ready(f"{host}:{READY_PORT + number}") for host in ("127.0.0.1", "[::1]")):
-            time.sleep(0.1)
-    return 0
-
-
-def _is_ready(address: str) -> bool:
-    from http_client.blocking import send
-    from http_client.request import Request
-    from http_client.response import ExchangeError
-
-    try:
-        with send(Request("GET", f"http://{address}/ready"), 2) as response:
-            return response.status == 200
-    except ExchangeError:
-        return False

@@ -397,7 +397,7 @@ Pod that asks, and never into its own, which must be the node's.
         ),
     ),
     "kubernetes await-proxy": Command(
-        ".pod_proxy",
+        ".pod_wait",
         "await_proxy",
         "Waits until this Pod's proxies are running",
         (F("number", "Number of the last proxy to wait for, from 0.", "count", 0),),
