@@ -106,6 +106,7 @@ from server.wan_gateways import MeshGatewayTransport, gossip_handlers
 load_endpoints()
 
 if TYPE_CHECKING:
+    from mesh.documents.mirror import StoredMirror
     from server.acl.login.verifier import Verifier
 
 log = logging.getLogger("lictor.server")
@@ -153,6 +154,7 @@ class Server(GossipPools):
         self.agent_streams = AgentStreams(self, self.lan_servers, lan.is_allowed)
         self.edits = asyncio.Lock()
         self.document_edits = asyncio.Lock()
+        self.document_mirror: StoredMirror | None = None
         self.entry_edits = asyncio.Lock()
         self.session_timers = SessionTimers(time.monotonic)
         self.autopilot = Autopilot(config.autopilot)

@@ -2,6 +2,8 @@
 
     compiler           `compile_entries(state, submission)`: the changes of entries that a submission causes
     dependencies       the documents that a change has to translate
+    graph              which documents may meet in a translation
+    mirror             the stored rows, decoded and linked, from one change to the next
     generated_entries  the entries that documents generate, and the documents of each
     state              the documents of a cluster, manual changes of entries, and submissions
     submissions        submissions as JSON

@@ -17,6 +17,7 @@ from mesh.documents.dependencies import Dependencies, TooFewDocuments
 from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
 from mesh.documents.generated_entries import GeneratedEntries, age_key, generate_entries
+from mesh.documents.graph import DocumentGraph
 from mesh.documents.intentions import Baseline, keep_denials
 from mesh.documents.manual_changes import find_conflicts, remove_documented, without_settings
 from mesh.documents.namespaces import label_of
@@ -73,14 +74,16 @@ def compile_entries(
     submission: Submission,
     may_write: Callable[[ConfigEntry], bool] = lambda entry: True,
     readable: Container[str] | None = None,
+    graph: DocumentGraph | None = None,
 ) -> Outcome:
     """Find the changes that bring a cluster in line with a submission and with all earlier ones.
 
     `may_write` returns whether the submitter may write an entry: only then are other submitters' unfinished changes
-    completed. Problems describe only the entries of `default` and of the `readable` namespaces, by default all. Raises
-    Rejected.
+    completed. Problems describe only the entries of `default` and of the `readable` namespaces, by default all.
+    `graph` is that of the state, if the caller keeps one. Raises Rejected.
     """
-    dependencies, readable = Dependencies(state, submission), state.namespaces if readable is None else readable
+    dependencies = Dependencies(state, submission, graph)
+    readable = state.namespaces if readable is None else readable
     while True:
         with contextlib.suppress(TooFewDocuments):
             return _Compilation(dependencies, state.entries, may_write, readable).run()
@@ -134,7 +137,8 @@ class _Compilation:
         """Those of them that manual entries need."""
         self._unusable: dict[str, str] = {}
         """See `Baseline.unusable`."""
-        self._spellings = {_fold(key): key for key in all_entries if key.kind == EntryKind.SERVICE_INTENTIONS}
+        intentions = sorted(key for key in all_entries if key.kind == EntryKind.SERVICE_INTENTIONS)
+        self._spellings = {_fold(key): key for key in intentions}
         self._inherited: set[EntryKey] = set()
         """New intentions whose manual part is copied from the entry that spells their destination in another case."""
 
@@ -536,15 +540,11 @@ class _Compilation:
         if reasons := {key: reason for key, reason in clashes.items() if key in affected}:
             raise PlanError(reasons, {})
 
-        def plan_keys(keys: Iterable[EntryKey]) -> list[Change]:
+        def plan_keys(keys: Sequence[EntryKey]) -> list[Change]:
             written = {key: entry for key in keys if (entry := desired[key]) is not None}
-            return plan_changes(
-                present,
-                written,
-                [key for key in keys if desired[key] is None and key in present],
-                datacenter,
-                self._readable,
-            )
+            obsolete = [key for key in keys if desired[key] is None and key in present]
+            related = self._state.entries if self._dependencies.covers(keys) else present
+            return plan_changes(related, written, obsolete, datacenter, self._readable)
 
         affected_keys = [key for key in desired if key in affected]
         others = [

@@ -53,6 +53,12 @@ def encode_document(stored: StoredDocument) -> str:
     return msgspec.json.encode(row).decode()
 
 
+def list_row_texts(value: bytes, names: bytes) -> tuple[str, str]:
+    """Return what `encode_document` may make of a document without an owner, given its JSON and that of its names."""
+    text = (b'{"Document":%b,"Names":%b' % (value, names)).decode("utf-8", "surrogateescape")
+    return text + ',"IsCorrected":true}', text + "}"
+
+
 def encode_record(record: Record) -> str:
     """Encode a record for its row: its entries are encoded as in commands."""
 
@@ -73,11 +79,11 @@ def decode_generating_documents(rows: Iterable[tuple[str, str]]) -> dict[Documen
     for key, text in rows:  # Document rows come first.
         try:
             if key.startswith(DOCUMENTS):
-                result[_decode_id(json.loads(key.removeprefix(DOCUMENTS)))] = []
+                result[parse_document_key(key)] = []
             elif key.startswith(ENTRIES):
                 for document in map(_decode_id, msgspec.json.decode(text, type=_RecordDocuments).documents):
                     if document in result:
-                        result[document].append(_parse_record_key(key))
+                        result[document].append(parse_record_key(key))
         except (ValueError, TypeError, msgspec.DecodeError) as error:
             raise ValueError(f"{key} cannot be read by this version: {error}") from None
     return result
@@ -89,7 +95,13 @@ class _RecordDocuments(msgspec.Struct, rename="pascal"):
     documents: list[list[str]]
 
 
-def _parse_record_key(key: str) -> EntryKey:
+def parse_document_key(key: str) -> DocumentId:
+    """Return the document that the key of a row names."""
+    return _decode_id(json.loads(key.removeprefix(DOCUMENTS)))
+
+
+def parse_record_key(key: str) -> EntryKey:
+    """Return the entry that the key of a record's row names."""
     kind, _, label = key.removeprefix(ENTRIES).partition("/")
     return stored_key(kind, label)
 
@@ -104,11 +116,11 @@ def decode_rows(rows: Iterable[tuple[str, str]]) -> tuple[dict[DocumentId, Store
                 row = json.loads(text)
                 marks = "IsPolicy" in row, "IsCorrected" in row
                 stored = StoredDocument(row["Document"], row.get("Names"), row.get("Owner", ""), *marks)
-                documents[_decode_id(json.loads(key.removeprefix(DOCUMENTS)))] = stored
+                documents[parse_document_key(key)] = stored
             elif key.startswith(ENTRIES):
                 row = json.loads(text)
                 results = tuple(map(_decode_entry, row["Made"]))
-                records[_parse_record_key(key)] = Record(
+                records[parse_record_key(key)] = Record(
                     _decode_entry(row["ByHand"]), results, frozenset(map(_decode_id, row["Documents"]))
                 )
         except (KeyError, TypeError, ValueError, WireError) as error:

@@ -236,7 +236,7 @@ def find_narrow_policies(state: State) -> set[str]:
 
 def find_removed_documents(state: State) -> set[DocumentId]:
     """Return the documents whose entries were all removed manually; these documents are removed too."""
-    removed_entries = {key for key, item in state.records.items() if key not in state.entries and None not in item.made}
+    removed_entries = {key for key in state.records if key not in state.entries and None not in state.records[key].made}
     entries_by_document: dict[DocumentId, set[EntryKey]] = {}
     for key, record in state.records.items() if removed_entries else ():
         for document in record.documents:

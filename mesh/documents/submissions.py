@@ -1,12 +1,13 @@
 """Parses submissions of documents, which are JSON. Pure."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh.documents import consul
 from mesh.documents.document import Reference
+from mesh.documents.mirror import StoredMirror
 from mesh.documents.rows import encode_document
 from mesh.documents.state import (
     FILES,
@@ -28,8 +29,6 @@ from model.names import EntryKey
 from model.namespaces import NAMESPACES_IN_JSON, stored
 from model.structs.config_rpc import ConfigEntry
 
-T = TypeVar("T")
-
 MAX_DOCUMENT = 1 << 19
 """Maximum size of a document, with its resolved names."""
 
@@ -41,7 +40,7 @@ class SubmittedDocument(msgspec.Struct, frozen=True, rename="pascal"):
     """
 
     document: msgspec.Raw
-    names: dict[str, Any] | None = None
+    names: msgspec.Raw = msgspec.Raw(b"null")
     migrate: bool = False
     """Whether it takes over equal entries."""
 
@@ -98,12 +97,15 @@ class ParsedSubmission(NamedTuple):
     problems: Sequence[tuple[int, SubmissionProblem]]
 
 
-def parse_submission(raw: bytes, may_export: Callable[[DocumentId], bool] = lambda _: True) -> ParsedSubmission:
+def parse_submission(
+    raw: bytes, may_export: Callable[[DocumentId], bool] = lambda _: True, mirror: StoredMirror | None = None
+) -> ParsedSubmission:
     """Parse a submission. Raises ValueError with the reason.
 
-    `may_export` returns whether a document of `exported-services` may be written or deleted.
+    `may_export` returns whether a document of `exported-services` may be written or deleted. The controller
+    submits all its documents each time; those that the `mirror` has are not decoded again.
     """
-    body = _decode(raw, SubmissionBody)
+    body: SubmissionBody = _decode(raw, SubmissionBody)
     if not (body.source == FILES or (body.source.startswith("kubernetes/") and body.source.isprintable())):
         raise ValueError('Source must be empty, or "kubernetes/" with the name of a cluster')
     if len(body.source) > 256 or len(body.owner) > 256:
@@ -112,13 +114,13 @@ def parse_submission(raw: bytes, may_export: Callable[[DocumentId], bool] = lamb
     for entry in body.delete_makers_of:
         parser.check_exports(-1, Reference(consul.NATIVE_GROUP, entry.kind, "", entry.name))
     for position, document in enumerate(body.documents):
-        parser.add_document(position, _decode(document.document, object), document)
+        parser.add_document(position, document, mirror if body.source != FILES else None)
     for position, value in enumerate(body.delete, len(body.documents)):
         parser.add_removal(position, _decode(value, object))
     return parser.result()
 
 
-def _decode(raw: bytes | msgspec.Raw, kind: type[T]) -> T:
+def _decode(raw: bytes | msgspec.Raw, kind: Any) -> Any:
     try:
         return msgspec.json.decode(raw, type=kind)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -168,9 +170,15 @@ class _SubmissionParser:
             self._problems.append((position, problem_found))
         return reference if reference is not None and reference.group == consul.NATIVE_GROUP else None
 
-    def add_document(self, position: int, value: Any, submitted: SubmittedDocument) -> None:
-        """Add a document, or a native entry."""
-        reference = self._read_reference(position, value)
+    def add_document(self, position: int, submitted: SubmittedDocument, mirror: StoredMirror | None) -> None:
+        """Add a document, or a native entry. Raises ValueError."""
+        known = None if mirror is None else mirror.find_document(bytes(submitted.document), bytes(submitted.names))
+        reference: Reference | None
+        if known is None:
+            value, names = _decode(submitted.document, object), _decode(submitted.names, dict[str, Any] | None)
+            reference = self._read_reference(position, value)
+        else:
+            reference, value, names = known[0], known[1].value, known[1].answers
         if reference is None or not self.check_exports(position, reference):
             return
         if (self._body.source, reference) in self._positions:
@@ -193,9 +201,8 @@ class _SubmissionParser:
             for entry in translate([value]).entries:
                 self._entries[entry.key] = entry.entry
             return
-        document = StoredDocument(_strip_metadata(value), submitted.names, self._body.owner)
-        size = len(encode_document(document).encode("utf-8", "surrogatepass"))
-        if size > MAX_DOCUMENT:
+        document = StoredDocument(_strip_metadata(value), names, self._body.owner)
+        if known is None and (size := len(encode_document(document).encode("utf-8", "surrogatepass"))) > MAX_DOCUMENT:
             self._refuse(position, reference, f"has {size} bytes, but may have at most {MAX_DOCUMENT}")
             return
         self._documents[reference] = document

@@ -170,6 +170,8 @@ class Table(Generic[Key, Row]):
         self._measure: Callable[[Row], tuple[str, int]] | None = None
         self.sizes: dict[str, int] = {}
         """The total size of the rows of each owner; see `count_sizes`."""
+        self.changes = 0
+        """A counter of changes; as long as it is unchanged, so are all rows."""
         self.get: Callable[[Key], Row | None] = self._rows.get
         """Returns the row with a key, or None."""
 
@@ -260,6 +262,7 @@ class Table(Generic[Key, Row]):
         keys = list(self._keys.between(start, end))
         deleted = list(map(self._rows.pop, keys))
         self._keys.remove_between(start, end)
+        self.changes += 1
         for index in self._indexes:
             for key, row in zip(keys, deleted, strict=True) if index.keys else ():
                 for value in index.values_of(row):
@@ -274,6 +277,7 @@ class Table(Generic[Key, Row]):
 
     def _set(self, key: Key, row: Row | None) -> None:
         old = self._rows.get(key)
+        self.changes += 1
         if self._measure is not None:
             for version, sign in ((old, -1), (row, 1)):
                 owner, size = self._measure(version) if version is not None else ("", 0)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
+from eventloop.memory import release_gradually
 from eventloop.tasks import Tasks
 from gossip.core import EventKind, Member, MemberEvent, Status
 from model.errors import RpcError
@@ -128,6 +129,9 @@ class LeaderLoop:
             self._task.cancel()
             self._task = None
             self._context.attachments.clear()
+        if (mirror := self._context.document_mirror) is not None:
+            self._context.document_mirror = None
+            release_gradually([*mirror.documents.values(), *mirror.records.values()])
 
     async def close(self) -> None:
         """Stop, and wait until the leader's tasks have ended."""

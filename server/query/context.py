@@ -31,6 +31,7 @@ from server.request_limits import RequestLimits
 from server.traffic import TrafficKeeper
 
 if TYPE_CHECKING:
+    from mesh.documents.mirror import StoredMirror
     from server.acl.login.verifier import Verifier
 
 
@@ -154,6 +155,9 @@ class Raft(Protocol):
 
 class Context(Protocol):
     """The interface of a server to its endpoints, implemented by `server.server.Server`."""
+
+    document_mirror: "StoredMirror | None"
+    """The decoded documents, from a leader's first change of them until it steps down."""
 
     @property
     def fsm(self) -> Fsm:

@@ -84,8 +84,9 @@ async def _apply_documents(
     await import_in_thread("mesh.documents.submissions")  # With all translators, which most servers never need.
     from mesh.documents.submissions import parse_submission
 
+    may_export = partial(_may_export, context.fsm.store, args)
     try:
-        submitted = await asyncio.to_thread(parse_submission, args.body, partial(_may_export, context.fsm.store, args))
+        submitted = await asyncio.to_thread(parse_submission, args.body, may_export, context.document_mirror)
     except ValueError as error:
         raise RpcError(str(error)) from None
     if not submitted.body.dry_run:

@@ -9,18 +9,18 @@ import contextlib
 import pickle
 from collections.abc import Awaitable, Callable, Container, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from eventloop.fairness import Slices
 from eventloop.imports import import_in_thread
-from eventloop.offload import Unanswered, run_or_offload
+from eventloop.offload import FALLBACK_BUDGET, Unanswered, run_or_offload
 from mesh.documents.rows import (
     COMPLETE,
     DOCUMENTS,
     ENTRIES,
     TRANSLATION_VERSION,
-    decode_rows,
     document_key,
     encode_document,
     encode_record,
@@ -35,18 +35,16 @@ from mesh.documents.state import (
     Takeover,
     find_narrow_policies,
 )
-from mesh.entries.plan import Change, key_of
+from mesh.entries.plan import Change
 from mesh.entries.validation import normalize_entry
 from model.commands import CommandType
 from model.compat.log_formats import LogFormat
 from model.errors import RpcError
-from model.kinds import EntryKind
 from model.names import EntryKey
 from model.namespaces import ANY_NAMESPACE, NAMESPACES_IN_JSON, stored
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
     ConfigEntryRequest,
-    kind_of,
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.older_servers import find_older_servers
@@ -56,6 +54,9 @@ from server.query.writes import propose
 from server.state.config_entries import EVERY_DESTINATION
 from server.state.store import Store
 
+if TYPE_CHECKING:
+    from mesh.documents.mirror import StoredMirror
+
 MAX_ATTEMPTS = 10
 """Maximum compilation attempts when entries change concurrently."""
 
@@ -63,6 +64,8 @@ BATCH_SIZE = 100
 """Rows of metadata that are proposed concurrently."""
 _BYTES_PER_COST = 3
 """Bytes of documents and records that are compiled for one unit of the event loop's budget."""
+_MAX_MIRRORED = 1 << 16
+"""Bytes of the largest row that is decoded on the event loop. Each compilation decodes the larger ones itself."""
 
 Rows = Mapping[str, str | None]
 """Rows of metadata by their keys; None for one to delete."""
@@ -75,22 +78,38 @@ class ConcurrentChange(Exception):
 
 def has_documents(store: Store) -> bool:
     """Return whether any document is stored."""
-    return any(row.key.startswith(DOCUMENTS) for row in store.metadata.rows.rows())
+    return store.metadata.rows.has_prefix(DOCUMENTS)
 
 
-def _read_state(context: Context) -> State:
+async def _prepare_mirror(context: Context) -> "StoredMirror":
+    """Decode the changed rows in this process, in short steps: what a child process decodes ends with it.
+
+    Rows may change again meanwhile, so this only saves work for `_read_state`.
+    """
+    await import_in_thread("mesh.documents.mirror")
+    from mesh.documents.mirror import StoredMirror
+
+    store, mirror, slices = context.fsm.store, context.document_mirror or StoredMirror(), Slices()
+    context.document_mirror = mirror if context.raft.is_leader else None
+    with contextlib.suppress(ValueError):  # `_read_state` reports it.
+        for _ in mirror.update(store.metadata.rows, store.config_entries.rows, _MAX_MIRRORED):
+            if slices.is_over:
+                await slices.pause()
+    return mirror
+
+
+def _read_state(context: Context, mirror: "StoredMirror") -> State:
     """Return the stored documents, and what they are compiled with. Raises RpcError."""
     store = context.fsm.store
     try:
-        documents, records = decode_rows((row.key, row.value) for row in store.metadata.rows.rows())
+        for _ in mirror.update(store.metadata.rows, store.config_entries.rows):
+            pass
     except ValueError as error:
         raise RpcError(str(error)) from None
+    documents, records, present = mirror.documents, mirror.records, mirror.entries
     namespaces = list_writable_namespaces(store)
-    present = {
-        key_of(entry): entry
-        for entry in store.config_entries.rows.rows()
-        if kind_of(entry) != EntryKind.BOUND_API_GATEWAY and (not entry.namespace or entry.namespace in namespaces)
-    }
+    if any(key.namespace and key.namespace not in namespaces for key in present):
+        present = {key: entry for key, entry in present.items() if not key.namespace or key.namespace in namespaces}
     widest = store.config_entries.rows.get(EVERY_DESTINATION)
     sources = (widest.sources if widest is not None else None) or ()
     default_allow = context.acl.settings.allows_connections
@@ -111,7 +130,10 @@ def list_writable_namespaces(store: Store) -> set[str]:
 
 async def _offload(context: Context, work: Callable[[], T], size: int) -> T:
     """Run work on all stored documents, and `size` more bytes. Raises RpcError."""
-    size += sum(len(row.value) for row in context.fsm.store.metadata.rows.rows())
+    for row in context.fsm.store.metadata.rows.iter_range(""):
+        size += len(row.value)
+        if size / _BYTES_PER_COST > FALLBACK_BUDGET:  # More makes no difference.
+            break
     try:
         return await run_or_offload(work, size / _BYTES_PER_COST)
     except Unanswered as error:
@@ -127,8 +149,10 @@ async def compile_documents(
     await import_in_thread("mesh.documents.compiler")  # Before the fork, or each child would import it anew.
     from mesh.documents.compiler import compile_entries
 
+    mirror = await _prepare_mirror(context)
+
     def compile_pickled() -> bytes:
-        outcome = compile_entries(_read_state(context), submission, may_write, readable)
+        outcome = compile_entries(_read_state(context, mirror), submission, may_write, readable, mirror.graph)
         rows = {
             document_key(item): None if document is None else encode_document(document)
             for item, document in outcome.documents.items()
@@ -186,6 +210,8 @@ async def write_outcome(
     if is_complete and has_documents(store) and not _is_complete(store):
         finished_records[COMPLETE] = TRANSLATION_VERSION
     await _write_rows(context, finished_records)
+    if not is_idle:
+        await _prepare_mirror(context)  # It must not keep what was deleted.
     return problems
 
 
@@ -237,7 +263,8 @@ async def list_narrow_policies(context: Context) -> set[str]:
     """Return the services whose policies say nothing yet about the callers of other namespaces. Raises RpcError."""
     if not has_documents(context.fsm.store):
         return set()
-    return await _offload(context, lambda: find_narrow_policies(_read_state(context)), 0)
+    mirror = await _prepare_mirror(context)
+    return await _offload(context, lambda: find_narrow_policies(_read_state(context, mirror)), 0)
 
 
 def _is_intentions(entry: Any) -> bool:

@@ -15,6 +15,23 @@ def test_captured_rows_are_a_snapshot_in_key_order() -> None:
     assert list(table.snapshot()) == table.rows() == [("a", 2), ("c", 2), ("m", 1), ("z", 1)]
 
 
+def test_every_kind_of_change_is_counted() -> None:
+    journal = Journal()
+    table: Table[str, str] = Table(journal, lambda row: row)
+    for number in range(1000):
+        table.put(f"a{number}")
+    journal.commit()
+    for change in (
+        lambda: table.put("b"),
+        lambda: table.delete("b"),
+        lambda: table.delete_prefix("a"),
+        journal.rollback,
+    ):
+        before = table.changes
+        change()
+        assert table.changes > before
+
+
 def test_a_secondary_index_follows_writes_and_rollbacks() -> None:
     journal = Journal()
     table: Table[str, tuple[str, int]] = Table(journal, lambda row: row[0])

@@ -123,6 +123,7 @@ class FakeServer:
     """Everything that endpoints ask of a server; `now` is the clock of lock delays and session timers."""
 
     traffic: Any = None
+    document_mirror: Any = None
     join_offer: Any = None
     management_secret = ""
 
