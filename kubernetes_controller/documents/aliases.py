@@ -1,6 +1,6 @@
 """The Services of the type ExternalName that documents name. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from kubernetes_controller.client.informer import Objects
@@ -8,7 +8,7 @@ from kubernetes_controller.client.objects import Service
 from mesh.documents.document import Problem
 from mesh.documents.names import catalog_service, service_key
 from mesh.documents.namespaces import label_of
-from mesh.documents.translation import Translation
+from mesh.documents.translation import Entry
 
 MAX_HOPS = 8
 
@@ -39,10 +39,10 @@ def alias_document(alias: Service, services: Objects[Service]) -> dict[str, Any]
     return {"apiVersion": "v1", "kind": "Service", "metadata": about, "spec": {"externalName": host, "ports": ports}}
 
 
-def list_ineffective(translation: Translation, aliases: Iterable[str]) -> Iterator[Problem]:
+def list_ineffective(entries: Sequence[Entry], aliases: Iterable[str]) -> Iterator[Problem]:
     """Yield a remark for each document whose routes are for the calls to one of the services `aliases`."""
     labels = set(aliases)
-    for entry in translation.entries:
+    for entry in entries:
         if entry.key.kind in ("service-router", "service-splitter") and label_of(entry.key) in labels:
             reason = f"has no effect on calls that dial {entry.key.name}, an ExternalName: name the host behind it"
             yield from (Problem(document, "", reason) for document in entry.documents)

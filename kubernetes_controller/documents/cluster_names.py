@@ -1,6 +1,6 @@
 """Resolves the names in documents for this cluster."""
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -237,14 +237,24 @@ class ClusterNames(Names):
                 if matches({**pod.metadata.labels, ACCOUNT: pod.spec.service_account_name, WORKLOAD: pod.workload})
             }
         else:
-            names = {item.service for item in workloads if matches(item.labels)}
+            names = {name for name, present in self._pod_labels.find(namespace, labels) if matches(present)}
         names |= {
-            item.metadata.name
-            for item in self._selectable.get(namespace, ())
-            if matches(item.spec.selector) and all(x.key in item.spec.selector for x in expressions)
+            name
+            for name, selector in self._selectors.find(namespace, labels)
+            if matches(selector) and all(x.key in selector for x in expressions)
         }
         own = (name for name in names if not self._owner_of(name, namespace))
         return sorted(service_label(name, self.namespace(namespace)) for name in own)
+
+    @cached_property
+    def _pod_labels(self) -> "_LabelIndex":
+        workloads = self._workloads.by_namespace
+        return _LabelIndex((key, item.service, item.labels) for key in workloads for item in workloads[key])
+
+    @cached_property
+    def _selectors(self) -> "_LabelIndex":
+        services = self._selectable
+        return _LabelIndex((key, item.metadata.name, item.spec.selector) for key in services for item in services[key])
 
     def selection(
         self, namespace: str, labels: Mapping[str, str], everywhere: bool, expressions: Sequence[LabelRequirement] = ()
@@ -372,3 +382,17 @@ class ClusterNames(Names):
             return self._entries.get(key)
 
         return configured_protocol(bind_lookup(find), service, port)
+
+
+class _LabelIndex:
+    """Names with their labels, by their namespace and by each label."""
+
+    def __init__(self, items: Iterable[tuple[str, str, Mapping[str, str]]]) -> None:
+        self._items: dict[tuple[str, tuple[str, str] | None], list[tuple[str, Mapping[str, str]]]] = {}
+        for namespace, name, labels in items:
+            for label in (None, *labels.items()):
+                self._items.setdefault((namespace, label), []).append((name, labels))
+
+    def find(self, namespace: str, labels: Mapping[str, str]) -> Sequence[tuple[str, Mapping[str, str]]]:
+        """Return the items of a namespace that have the rarest of some labels, or without labels all of them."""
+        return min((self._items.get((namespace, label), []) for label in (None, *labels.items())), key=len)

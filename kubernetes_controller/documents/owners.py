@@ -8,7 +8,7 @@ count only in those two namespaces, and in the ones that the operator trusts.
 """
 
 import re
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from kubernetes_controller.client.informer import Key
@@ -19,7 +19,7 @@ from mesh.documents import consul
 from mesh.documents.document import Problem, Reference
 from mesh.documents.names import ISTIO_ROOT, OUTSIDE_PORT
 from mesh.documents.namespaces import label_of
-from mesh.documents.translation import Entry, Translation
+from mesh.documents.translation import Entry
 from mesh.naming import split_label
 from model.kinds import SERVICE_ENTRY_KINDS, EntryKind
 from model.names import EntryKey
@@ -137,24 +137,24 @@ class Owners:
             return True
         return document.namespace in self._trust.namespaces or document in self._trust.documents
 
-    def find_foreign_documents(self, translation: Translation) -> dict[int, Problem]:
+    def find_foreign_documents(self, entries: Sequence[Entry]) -> dict[int, Problem]:
         """Return, by position, the documents that would change what belongs to other namespaces."""
-        return dict(_find_foreign_providers(translation)) | {
+        return dict(_find_foreign_providers(entries)) | {
             position: problem
-            for entry in translation.entries
+            for entry in entries
             for key in _list_subjects(entry)
             for document, position in zip(entry.documents, entry.positions, strict=True)
             if (problem := self.check(document, key))
         }
 
-    def with_documented_services(self, translation: Translation) -> "Owners":
+    def with_documented_services(self, entries: Sequence[Entry]) -> "Owners":
         """Return owners that also cover the shared namespace's services without Pods, such as routing-only ones.
 
         Among the namespaces whose documents describe such a service, the one with the oldest Service of that name owns
         it; otherwise routes in other namespaces could divert its callers.
         """
         claims: dict[str, tuple[str, str]] = {}
-        for entry in translation.entries:
+        for entry in entries:
             kind, name, place = entry.key
             if kind not in SERVICE_ENTRY_KINDS or not self._namespaces.is_shared(place) or self._owner_of(name, ""):
                 continue
@@ -167,9 +167,9 @@ class Owners:
         return Owners(self._namespaces, self._service_of, self._owner_of, self.home, self._trust, first)
 
 
-def _find_foreign_providers(translation: Translation) -> Iterator[tuple[int, Problem]]:
+def _find_foreign_providers(entries: Sequence[Entry]) -> Iterator[tuple[int, Problem]]:
     """Yield the documents that define a JWT provider under the qualified name of another namespace's."""
-    for entry in (item for item in translation.entries if item.key.kind == EntryKind.JWT_PROVIDER):
+    for entry in (item for item in entries if item.key.kind == EntryKind.JWT_PROVIDER):
         owner = entry.key.name.rpartition(".")[2]
         if "." in entry.key.name and any(document.namespace == owner for document in entry.documents):
             reason = f"has the name of a JWT provider of the namespace {owner!r}"

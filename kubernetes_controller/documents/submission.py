@@ -7,17 +7,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from kubernetes_controller.documents.incremental import ResolvedDocument
 from mesh.documents.document import DENIES_MORE, Problem, Reference
 from mesh.documents.gateway_api.ingress_routes import NAME_MARK, close_host
 from mesh.documents.names import Names
-from mesh.documents.recorded_names import RecordingNames
+from mesh.documents.recorded_names import RecordedResults, RecordingNames
 from mesh.documents.state import Delta
 from mesh.documents.submissions import MAX_DOCUMENT, PlacedEntryName, SubmittedDelta
-from mesh.documents.translation import SourceDocument, read_reference, translate_all
+from mesh.documents.translation import SourceDocument, translate_all
 
 MAX_BYTES = (1 << 24) - (1 << 12)
 """Maximum total bytes of documents; the servers reject any request larger than 16 MiB."""
-_NO_REFERENCE = Reference("", "", "", "")
 _METADATA = ("name", "namespace", "creationTimestamp", "annotations")
 _RULE_FIELDS = {
     "AuthorizationPolicy": "rules",
@@ -69,7 +69,7 @@ class EncodedSubmission(NamedTuple):
 
 
 def encode_submission(
-    source: str, written: Sequence[SourceDocument], migrated: Container[Reference], names: Names | None = None
+    source: str, written: Sequence[ResolvedDocument], migrated: Container[Reference], names: Names | None = None
 ) -> EncodedSubmission:
     """Encode translated documents, whose references `names` resolves.
 
@@ -77,8 +77,8 @@ def encode_submission(
     block the others: they get a spec that the servers reject. A policy then closes its services, and other documents
     stay in force as they were. The route of an Ingress is replaced by one that closes its host.
     """
-    references = [read_reference(document.value) or _NO_REFERENCE for document in written]
-    parts = [_encode(document, reference in migrated) for document, reference in zip(written, references, strict=True)]
+    references = [document.reference for document in written]
+    parts = [_encode(item.value, item.results, item.reference in migrated) for item in written]
     sizes, totals = list(map(len, parts)), Counter[str]()
     for reference, size in zip(references, sizes, strict=True):
         totals[reference.namespace] += size
@@ -89,9 +89,9 @@ def encode_submission(
         if size <= MAX_DOCUMENT and total <= MAX_BYTES:
             break
         if "spec" in value:
-            stub = SourceDocument(_withhold(value), RecordingNames(names or Names()))
-            translate_all([stub])
-            parts[position] = _encode(stub, False)
+            stub, recorder = _withhold(value), RecordingNames(names or Names())
+            translate_all([SourceDocument(stub, recorder)])
+            parts[position] = _encode(stub, recorder.results, False)
             total += len(parts[position]) - size
             withheld[position] = (
                 f"has {size} bytes, but may have at most {MAX_DOCUMENT}"
@@ -102,9 +102,8 @@ def encode_submission(
     return EncodedSubmission(body, hashlib.blake2b(body).digest(), references, withheld)
 
 
-def _encode(document: SourceDocument, migrates: bool) -> bytes:
-    assert isinstance(document.names, RecordingNames)
-    return msgspec.json.encode({"Document": document.value, "Names": document.names.results, "Migrate": migrates})
+def _encode(value: Any, results: RecordedResults, migrates: bool) -> bytes:
+    return msgspec.json.encode({"Document": value, "Names": results, "Migrate": migrates})
 
 
 def _is_of_ingress(name: str) -> bool:

@@ -9,11 +9,12 @@ same reason documents get no finalizer, and deleting one never waits for us.
 import asyncio
 import hashlib
 import logging
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
-from eventloop.fairness import checkpoint
+from eventloop.fairness import Slices, checkpoint
 from http_client.api.protocol import ApiError
 from kubernetes_controller.client.informer import Index
 from kubernetes_controller.client.objects import Resource, Service
@@ -27,8 +28,10 @@ from kubernetes_controller.documents.submission import EncodedSubmission, encode
 from kubernetes_controller.documents.translation import (
     ClusterState,
     ClusterTranslation,
+    Translators,
     is_mesh_document,
     reference_to,
+    select_inputs,
     translate_cluster,
 )
 from kubernetes_controller.documents.watches import Documents, may_take_over
@@ -104,12 +107,15 @@ class ConfigEntrySync:
         self._unsettled: object = None
         """The triggers and entry versions at the last sync, if that left a document refused or a route unbound."""
         self._translated_at = 0.0
+        self._translators: Translators = {}
+        self._follow_up: tuple[int, _Draft] | None = None
+        """The draft whose submission has just changed entries, after the number of triggers that it is valid for."""
         self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and entries at the last submission, and the problems that it reported."""
         self._acknowledged: tuple[dict[EntryKey, Any], set[Reference]] | None = None
         """The entries before the last submission and the documents that had problems, if the servers have replied."""
         self._is_submitted = False
-        self._entries: dict[bytes, Any] = {}
+        self._entries: dict[bytes, tuple[EntryKey, Any]] = {}
         """The entries as last read, by the digest of their JSON."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
         """Services by namespace and name, and when they were deleted."""
@@ -173,13 +179,17 @@ class ConfigEntrySync:
 
     async def _read_entries(self) -> dict[EntryKey, Any]:
         """Read all entries; those that have not changed are not parsed again."""
-        entries = {}
+        entries, slices = {}, Slices()
         for raw in await list_in_all_namespaces(self._cluster, "/v1/config/"):
-            await checkpoint()
             digest = hashlib.blake2b(raw, digest_size=16).digest()
-            entries[digest] = self._entries.get(digest) or parse_entry(msgspec.json.decode(raw))
+            if (known := self._entries.get(digest)) is None:
+                entry = parse_entry(msgspec.json.decode(raw))
+                known = key_of(entry), entry
+            entries[digest] = known
+            if slices.is_over:
+                await slices.pause()
         self._entries = entries
-        return {key_of(entry): entry for entry in entries.values()}
+        return dict(entries.values())
 
     def _list_versions(self, entries: dict[EntryKey, Any]) -> list[tuple[EntryKey, int]]:
         """Return the versions of the entries that the result of a submission depends on."""
@@ -193,6 +203,7 @@ class ConfigEntrySync:
     async def _sync(self) -> None:
         """Compare everything once. While documents are unsettled it polls, and translates only after a change."""
         triggers, unsettled, self._unsettled = self._job.triggers, self._unsettled, None
+        follow_up, self._follow_up = self._follow_up, None
         entries = await self._read_entries()
         if not self._documents.is_synced:  # A kind changed its version: its documents were not deleted.
             await self._documents.wait_until_synced()
@@ -202,12 +213,18 @@ class ConfigEntrySync:
         is_recent = now < self._translated_at + RESYNC_INTERVAL
         if unsettled is not None and is_recent and unsettled == (triggers, self._list_versions(entries)):
             self._unsettled = unsettled
-        elif not await self._apply(await self._compose_draft(entries, now), entries, triggers):
-            self._unsettled, self._translated_at = (triggers, self._list_versions(entries)), now
+        else:
+            inputs = select_inputs(entries)
+            if follow_up is not None and follow_up[0] == triggers and follow_up[1].inputs == inputs:
+                draft = follow_up[1]
+            else:
+                draft = await self._compose_draft(entries, inputs, now)
+            if not await self._apply(draft, entries, triggers):
+                self._unsettled, self._translated_at = (triggers, self._list_versions(entries)), now
         if self._unsettled is not None:
             self._job.add_after(None, POLL_INTERVAL)
 
-    async def _compose_draft(self, entries: dict[EntryKey, Any], now: float) -> "_Draft":
+    async def _compose_draft(self, entries: dict[EntryKey, Any], inputs: dict[EntryKey, Any], now: float) -> "_Draft":
         informers, settings = self._context.informers, self._context.settings
         self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
         deleted = [service for _, service in self._deleted.values()]
@@ -222,7 +239,7 @@ class ConfigEntrySync:
             self._context.home,
             self._identities.owner_of,
             self._identities.grants(),
-            entries,
+            inputs,
             pods,
             deleted,
             has_acls=bool(settings.auth_method),
@@ -247,7 +264,7 @@ class ConfigEntrySync:
             item._replace(reason=f"{item.reason}: {obstacle}")
             if item.code == NO_NAMESPACE and (obstacle := obstacles.get(item.document.namespace))
             else item
-            for item in await self._submit(draft, entries)
+            for item in await self._submit(draft, entries, triggers)
         ]
         is_refused = any(problem.refused for problem in problems)
         if is_refused and self._context.settings.auth_method:
@@ -291,13 +308,13 @@ class ConfigEntrySync:
             is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
             binding = self._gateways.binder.bind([*live, *ingresses], is_experimental)
             cluster = cluster._replace(gateways=(binding, self._gateways.backends))
-        translation = translate_cluster(cluster, live)
+        translation = translate_cluster(cluster, live, self._translators)
         migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
         source = f"kubernetes/{self._context.cluster_id}"
         submission = encode_submission(source, translation.documents, migrated, translation.names)
-        return _Draft(resources, translation, submission, binding)
+        return _Draft(resources, translation, submission, binding, cluster.entries)
 
-    async def _submit(self, draft: "_Draft", entries: dict[EntryKey, Any]) -> list[Problem]:
+    async def _submit(self, draft: "_Draft", entries: dict[EntryKey, Any], triggers: int) -> list[Problem]:
         """Send the documents to the servers, unless they, entries and namespaces are unchanged; returns problems."""
         submission = draft.submission
         digest = submission.digest, self._list_versions(entries), self._keeper.list_versions()
@@ -322,6 +339,7 @@ class ConfigEntrySync:
         self._acknowledged = entries, {problem.document for problem in problems}
         if reply["Changes"]:
             self._job.trigger()  # Service protocols determine where other routes may lead.
+            self._follow_up = triggers + 1, draft
             return problems
         self._is_submitted = True
         if any(map(is_outdated, entries.values())):  # The next resync may find the servers upgraded.
@@ -404,3 +422,5 @@ class _Draft(NamedTuple):
     translation: ClusterTranslation
     submission: EncodedSubmission
     binding: GatewayBinding | None
+    inputs: Mapping[EntryKey, Any]
+    """The entries that the translation could read."""

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from kubernetes_controller.client.informer import Objects
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.gateways.objects import Key
-from kubernetes_controller.services.backends import Backends, Ports, gateway_service_name
+from kubernetes_controller.services.backends import Backends, gateway_service_name
 from mesh.documents.names import GatewayPlacement, Place
 
 
 class Destinations:
-    """Resolves the destinations of routes for one translation, and records their ports."""
+    """Resolves the destinations of routes for one translation."""
 
     def __init__(
         self,
@@ -21,7 +21,6 @@ class Destinations:
         self._services = services
         self._backends = backends
         self._placements = placements
-        self._ports: dict[Key, set[str]] = {}
 
     def istio_gateway(self, key: Key) -> str:
         """Return the service of an Istio Gateway; "" if it is not run."""
@@ -33,15 +32,7 @@ class Destinations:
 
     def resolve(self, namespace: str, name: str, port: int | None, transport: str = "TCP") -> Place:
         """Resolve a port of a Service for gateways. Raises Unresolved."""
-        resolved = self._backends.resolve(self._services.get((namespace, name)), port, transport)
-        if resolved.outside:
-            self._ports.setdefault((namespace, name), set()).add(resolved.service.rpartition(".")[2])
-        return resolved
-
-    @property
-    def ports(self) -> Ports:
-        """The ports that routes lead to, of Services that are not in the mesh."""
-        return {key: frozenset(ports) for key, ports in self._ports.items()}
+        return self._backends.resolve(self._services.get((namespace, name)), port, transport)
 
 
 def config_entry_name(kind: str, namespace: str, name: str) -> str:

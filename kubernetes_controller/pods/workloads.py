@@ -120,6 +120,16 @@ class Workloads:
                 result.setdefault(namespace, {}).setdefault(name, accounts or {name})
         return {namespace: services for namespace, services in result.items() if self._may_lack_accounts(namespace)}
 
+    @cached_property
+    def _services_by_account(self) -> dict[str, dict[str, set[str]]]:
+        """The reverse of `_accounts`, in which each service also has the account of its own name."""
+        result: dict[str, dict[str, set[str]]] = {}
+        for namespace, services in self._accounts.items():
+            for service, accounts in services.items():
+                for account in (service, *accounts):
+                    result.setdefault(namespace, {}).setdefault(account, set()).add(service)
+        return result
+
     def find_callers(self, patterns: Sequence[str]) -> Callers:
         """Return the gateways and the services without accounts whose identities match any pattern.
 
@@ -129,9 +139,10 @@ class Workloads:
         for pattern in patterns:
             match = ACCOUNT_PATTERN.fullmatch(pattern)
             for namespace in [match[1]] if match else self._accounts:
-                for service, accounts in self._accounts.get(namespace, {}).items():
-                    if found := {x for x in (service, *accounts) if _matches_account(pattern, namespace, x)}:
-                        matching.setdefault((namespace, service), set()).update(found)
+                services = self._services_by_account.get(namespace, {})
+                for account in [match[2]] if match and match[2] != "*" else services:
+                    for service in services.get(account, ()) if _matches_account(pattern, namespace, account) else ():
+                        matching.setdefault((namespace, service), set()).add(account)
             is_named = match and match[2] != "*" and not match[2].startswith(GATEWAY_PREFIX)
             if match and is_named and self._may_lack_accounts(match[1]) and not self._owner_of(match[2], match[1]):
                 matching.setdefault((match[1], match[2]), set()).add(match[2])

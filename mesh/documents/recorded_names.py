@@ -30,6 +30,10 @@ from model.structs.workload_policy import LabelRequirement
 
 RecordedResults = dict[str, Any]
 """Results by query, which is the method name and its arguments as JSON."""
+Question = tuple[str, tuple[Any, ...]]
+"""A look-up: the name of a method of `Names`, and its arguments."""
+_INCONSISTENT = object()
+"""The answer to a look-up whose result has changed during a translation. It equals no result."""
 OTHER_SIDE = "other-side"
 """While namespaces are being moved, the key of the results with which a document is translated a second time."""
 _RESULT_TYPES: dict[str, Any] = {
@@ -59,6 +63,7 @@ _RESULT_TYPES: dict[str, Any] = {
     "jwt_provider": str,
 }
 """The types of results that are None unless they were recorded."""
+_WITH_FIELDS = Subset, Place, Port, SelectedWorkloads, Callers, GatewayPlacement
 
 
 def _query_key(name: str, arguments: Sequence[object]) -> str:
@@ -208,27 +213,52 @@ class _QueriedNames(Names):
         return str(self._query("provider", namespace, name) or name)
 
 
+def resolve_question(names: Names, question: Question) -> Any:
+    """Return the result of a look-up as it is recorded."""
+    name, arguments = question
+    try:
+        return _encode_result(getattr(names, name)(*arguments))
+    except Unresolved as error:
+        return _encode_result(error)
+
+
+def _encode_result(result: Any) -> Any:
+    if isinstance(result, Unresolved):
+        return {"Code": result.code, "Text": str(result)}
+    return result._asdict() if isinstance(result, _WITH_FIELDS) else result
+
+
 class RecordingNames(_QueriedNames):
-    """Forwards look-ups to other names, and records the `results`."""
+    """Forwards look-ups to other names, and records the `results`.
+
+    By the same keys it has the `questions` and their `answers`, which also include the look-ups of protocols.
+    """
 
     def __init__(self, names: Names) -> None:
         super().__init__(self._record)
         self._names = names
         self.results: RecordedResults = {}
+        self.questions: dict[str, Question] = {}
+        self.answers: dict[str, Any] = {}
 
     def _record(self, name: str, *arguments: Any) -> Any:
-        key = _query_key(name, arguments)
         try:
             result = getattr(self._names, name)(*arguments)
         except Unresolved as error:
-            self.results[key] = {"Code": error.code, "Text": str(error)}
+            self._add_answer((name, arguments), _encode_result(error))
             raise
-        has_fields = isinstance(result, Subset | Place | Port | SelectedWorkloads | Callers | GatewayPlacement)
-        self.results[key] = result._asdict() if has_fields else result
+        self._add_answer((name, arguments), _encode_result(result))
         return result
 
+    def _add_answer(self, question: Question, answer: Any) -> None:
+        key = _query_key(*question)
+        self.questions[key] = question
+        self.answers[key] = answer if self.answers.get(key, answer) == answer else _INCONSISTENT
+        if question[0] != "protocol":
+            self.results[key] = answer
+
     def protocol(self, service: str, port: str = "") -> str:
-        return self._names.protocol(service, port)
+        return str(self._record("protocol", service, port))
 
 
 class RecordedNames(_QueriedNames):

@@ -92,6 +92,7 @@ class Entry(NamedTuple):
     must not be refused.
     """
 
+    key: EntryKey
     entry: ConfigEntry
     documents: tuple[Reference, ...]
     positions: tuple[int, ...]
@@ -99,11 +100,6 @@ class Entry(NamedTuple):
     overruled: tuple[str, ...] = ()
     applied: tuple[int, ...] = ()
     is_amendment: bool = False
-
-    @property
-    def key(self) -> EntryKey:
-        """Its kind, name and namespace."""
-        return key_of(self.entry)
 
     def overlay_on(self, present: ConfigEntry | None) -> ConfigEntry:
         """Return the entry to write in place of the existing one."""
@@ -280,6 +276,7 @@ def _finish_entry(part: DraftEntry, state: SharedState) -> Entry | None:
     if any(consul.is_of_other_mesh(item.reference) for item in documents):
         entry = with_kubernetes_dialect(entry)
     return Entry(
+        key_of(entry),
         entry,
         tuple(item.reference for item in documents),
         tuple(item.position for item in documents),

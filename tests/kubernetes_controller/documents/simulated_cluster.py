@@ -34,6 +34,10 @@ _GROUPS = {
 }
 
 
+class Unsettled(AssertionError):
+    """Each submission changes entries again."""
+
+
 class _Settings(ControllerSettings, frozen=True):
     has_accounts = True
 
@@ -75,12 +79,18 @@ class SimulatedCluster:
         numbers = {"creationTimestamp": f"{self._count:09}", "resourceVersion": str(self._count)}
         return {"namespace": namespace, "name": name, "generation": self._count, **numbers, **fields}
 
-    def add_service(self, path: str, *ports: int) -> None:
-        """Add a Service for the Pods whose label `app` is its name."""
+    def add_service(self, path: str, *ports: int, **fields: Any) -> None:
+        """Add a Service for the Pods whose label `app` is its name; `fields` replace those of its spec."""
         listed = [{"name": f"p{port}", "port": port} for port in ports or (8080,)]
-        spec = {"selector": {"app": path.split("/")[1]}, "ports": listed}
+        spec = {"selector": {"app": path.split("/")[1]}, "ports": listed, **fields}
         service = msgspec.convert({"metadata": self._metadata(path), "spec": spec}, Service)
         self._services._store(service.metadata.key, service)
+
+    def delete_service(self, path: str) -> None:
+        """Delete a Service, if it exists."""
+        namespace, name = path.split("/")
+        self._services._store((namespace, name), None)
+        self._meshed.update((namespace, name), {})
 
     def add_pod(self, path: str, account: str = "", **labels: str) -> None:
         """Add a Pod of a service; another `account` than that of the service's name is bound to it."""
@@ -163,13 +173,13 @@ class SimulatedCluster:
         """Let the controller work until nothing changes."""
         home = Namespace(Metadata("lictor", annotations={TRUSTED: ",".join(self.trusted)}))
         self._namespace_objects._objects = {item.metadata.key: item for item in (home, *self.namespace_objects)}
+        self._sync._job.trigger()
         for _ in range(5):
-            self._sync._job.trigger()
             triggers = self._sync._job.triggers
             await self._sync._sync()
             if self._sync._job.triggers == triggers:
                 return
-        raise AssertionError("the entries keep changing")
+        raise Unsettled("the entries keep changing")
 
     # The API server
 

@@ -8,11 +8,9 @@ import pytest
 from kubernetes_controller.client.api import _decode
 from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.documents import submission
-from kubernetes_controller.documents.translation import content_of
-from mesh.documents.names import Names
-from mesh.documents.recorded_names import RecordingNames
+from kubernetes_controller.documents.incremental import ResolvedDocument
+from kubernetes_controller.documents.translation import content_of, reference_to
 from mesh.documents.submissions import parse_submission
-from mesh.documents.translation import SourceDocument
 from tests.mesh.documents.fake_cluster import Written
 
 DOCUMENT = '{"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceDefaults", "metadata": {"name": "%s"}, %s}'
@@ -22,7 +20,7 @@ async def submit(cluster: Written, **contents: str) -> tuple[set[str], submissio
     """Return the names of the entries that change, and what was sent."""
     text = f"[{','.join(DOCUMENT % item for item in contents.items())}]"
     resources = await _decode(msgspec.json.Decoder(list[Resource]), text.encode())
-    written = [SourceDocument(content_of(item), RecordingNames(Names())) for item in resources]
+    written = [ResolvedDocument(reference_to(item), content_of(item), {}) for item in resources]
     sent = submission.encode_submission("kubernetes/here", written, ())
     return {change.key[1] for change in cluster.submit(parse_submission(sent.body).submission).changes}, sent
 

@@ -193,7 +193,7 @@ spec:
 def test_only_a_services_own_namespace_can_configure_it() -> None:
     documents = list(yaml.safe_load_all(f"{RESOLVER % ''}---\n{(DEFAULTS % '').replace('web', 'free')}"))
     owners = Owners(NamespaceMap(), lambda key: None, lambda service, namespace: "shop" if service == "web" else "")
-    found = owners.find_foreign_documents(translate(documents))
+    found = owners.find_foreign_documents(translate(documents).entries)
     assert {position: one.reason for position, one in found.items()} == {
         0: "is about the service 'web', which belongs to the namespace 'shop'"
     }
@@ -213,10 +213,10 @@ spec: {parentRefs: [{group: "", kind: Service, name: web-v2}], rules: [{backendR
     documents = list(
         yaml.safe_load_all("---".join((text % ("evil", "thief"), text % ("shop", "web"), text % ("l", "a"))))
     )
-    translation = translate(documents)
+    entries = translate(documents).entries
     owners = Owners(NamespaceMap(), services.get, home="l")
-    assert not owners.find_foreign_documents(translation)
-    found = owners.with_documented_services(translation).find_foreign_documents(translation)
+    assert not owners.find_foreign_documents(entries)
+    found = owners.with_documented_services(entries).find_foreign_documents(entries)
     assert {one.document.namespace: one.reason for one in found.values()} == {
         "evil": "is about the service 'web-v2', which belongs to the namespace 'shop'"
     }
