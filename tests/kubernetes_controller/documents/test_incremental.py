@@ -186,6 +186,24 @@ async def test_a_change_translates_the_documents_of_its_services(
     assert set(translated) == expected
 
 
+async def test_a_route_of_a_gateway_is_translated_without_its_other_routes(translated: list[str]) -> None:
+    cluster = SimulatedCluster(has_gateways=True)
+    cluster.apply("GatewayClass", "/ours", {"controllerName": CONTROLLER})
+    cluster.apply(
+        "Gateway", "default/edge", "{gatewayClassName: ours, listeners: [{name: a, port: 80, protocol: HTTP}]}"
+    )
+    spec = "{parentRefs: [{name: edge}], hostnames: [%s.test], rules: [{backendRefs: [{name: %s, port: 8080}]}]}"
+    for name in "bcd":
+        cluster.add_service(f"default/{name}")
+        cluster.join_mesh(f"default/{name}")
+        cluster.apply("HTTPRoute", f"default/{name}", spec % (name, name))
+    await cluster.sync()
+    translated.clear()
+    cluster.apply("HTTPRoute", "default/b", spec % ("other", "b"))
+    await cluster.sync()
+    assert set(translated) == {"edge", "b"}
+
+
 async def test_a_draft_serves_again_after_its_submission_unless_that_has_changed_a_protocol(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
