@@ -111,6 +111,7 @@ def draw_document(random: Random) -> tuple[str, str, Any]:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.long
 @pytest.mark.usefixtures("compared")
 async def test_random_changes_give_what_translating_all_gives(seed: int) -> None:
     random, applied = Random(seed), dict[str, str]()

@@ -31,4 +31,4 @@ async def test_every_change_reaches_the_proxies_of_a_mesh() -> None:
 
 
 def test_changes_of_documents_are_measured() -> None:
-    assert [seconds > 0 for seconds in documents.measure((), 3)] == [True] * 3
+    assert [seconds > 0 for seconds in documents.measure((), documents.CHANGES)] == [True] * 3

@@ -39,8 +39,9 @@ def test_offline_commands_import_little(words: list[str]) -> None:
 )
 def test_the_init_containers_of_a_pod_import_no_structs(words: list[str]) -> None:
     script = (
-        "import sys; from lictor import main; from agent.cli.commands.kubernetes import pod_wait;"
-        "pod_wait._is_ready = bool; print(main(), 'msgspec' in sys.modules, file=sys.stderr)"
+        "import sys; from lictor import _find_root, main; sys.path.insert(0, _find_root());"
+        "from agent.cli.commands.kubernetes import pod_wait; pod_wait._is_ready = bool;"
+        "print(main(), 'msgspec' in sys.modules, file=sys.stderr)"
     )
     done = subprocess.run(
         [sys.executable, "-c", script, *words], capture_output=True, text=True, timeout=60, check=True
