@@ -12,7 +12,7 @@ from agent.proxies.key_discovery import KeyDiscovery
 from agent.proxies.node_agents import ListMembers, NodeAgents
 from agent.proxies.plugins.module_store import ModuleStore
 from agent.security.leaf_certificates import LeafCertificates
-from mesh.snapshot.calls.allowed import AllowedUpstreams, ClassUpstreams, IntentionUpstreams
+from mesh.snapshot.calls.allowed_upstreams import AllowedUpstreams, ClassUpstreams, IntentionUpstreams
 from mesh.snapshot.dependencies import Dependency, Identity, KeysAddress, PluginModule
 from mesh.snapshot.proxy_agents import AgentsOfNodes
 from model.errors import AccessDenied, PermissionDenied

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from agent.proxies.composer import Composer, Follower, Results, Token
 from eventloop.offload import BudgetExceeded, run_within_budget
-from mesh.snapshot.calls.allowed import AllowedUpstreams, ClassUpstreams
+from mesh.snapshot.calls.allowed_upstreams import AllowedUpstreams, ClassUpstreams
 from mesh.snapshot.calls.requests import with_allowed
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, Summary, intern
 from mesh.snapshot.calls.transparent import CallsComposition, compose_calls

@@ -29,7 +29,7 @@ from agent.services.namespace_tracker import NamespaceTracker
 from eventloop.fairness import Slices
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import EffectiveProxy, defaults_name
-from mesh.snapshot.calls.allowed import IntentionUpstreams
+from mesh.snapshot.calls.allowed_upstreams import IntentionUpstreams
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls, TransparentSnapshot
 from mesh.snapshot.dependencies import Dependency, Identity, Intentions
 from mesh.snapshot.draft import ActivatorPorts, PodServices, Registration

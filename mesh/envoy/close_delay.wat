@@ -1,5 +1,5 @@
 ;; A network filter (Proxy-Wasm 0.2.1) that delays a caller's close for a moment, unless the server has replied.
-;; `close_delay.py` says why. After a change, run `python -m tests.mesh.envoy.close_delay_module`.
+;; `close_delay.py` says why. After a change, run `python -m tests.mesh.envoy.wasm_modules`.
 ;;
 ;; Each thread of Envoy has an instance. Its memory holds:
 ;;   at 0        the result of the last call to Envoy

@@ -3,7 +3,7 @@
 A *callee* is an internal listener with the usual chains of one service, and the routes and clusters behind those. The
 Pods of a service, dialed at their own addresses, are a callee of their own. The *base* has all other destinations. Its
 listener finds the key of the callee in tables of addresses, and holds the connection until that is loaded
-(`mesh.envoy.holding`). Every Envoy that loads a callee gets the same resources. See `docs/decisions/shared-calls.md`.
+(`mesh.envoy.gates`). Every Envoy that loads a callee gets the same resources. See `docs/decisions/shared-calls.md`.
 """
 
 import functools

@@ -19,7 +19,7 @@ from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
 from mesh import naming
-from mesh.envoy import detection, holding, pod_addresses, pod_directory
+from mesh.envoy import detection, gates, pod_addresses, pod_directory
 from mesh.envoy.chain_matcher import cidr_range
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import CustomError, parse_message
@@ -86,7 +86,7 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     if naming.is_detection(listener.name):
         detection.make_internal(message, listener)
     elif naming.find_callee_key(listener.name):
-        holding.make_internal(message)
+        gates.make_internal(message)
     elif may_wait_for_silent_callers(listener):
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True

@@ -8,11 +8,12 @@ from weakref import WeakKeyDictionary
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.envoy import first_calls, holding
+from mesh.envoy import first_calls
 from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.delta.callees import Dialed
 from mesh.envoy.extensions import istio_metrics
 from mesh.envoy.extensions.apply import select_for_calls
+from mesh.envoy.gates import translate_gate
 from mesh.envoy.resource import (
     CLUSTER,
     ENDPOINTS,
@@ -182,7 +183,7 @@ def _add_loaded(kind: str, own: Mapping[str, Resource], loaded: Loaded) -> Mappi
     for callee in loaded.callees:
         resources.update(callee.resources[kind])
     if kind == CLUSTER:
-        resources.update((gate.name, gate) for gate in map(holding.translate_gate, loaded.gates))
+        resources.update((gate.name, gate) for gate in map(translate_gate, loaded.gates))
     resources.update(own)
     return resources
 

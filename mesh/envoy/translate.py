@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh import naming
-from mesh.envoy import close_delay, holding, inspection, pod_directory
+from mesh.envoy import close_delay, gates, inspection, pod_directory
 from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
 from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
@@ -362,9 +362,13 @@ def _encode_listener(
     elif half is not None:
         inspection.make_inspecting(message, listener, half)
     if listener.holds_calls:
-        listener, admissions = holding.add_holding_chain(message, listener), (RELAY, *admissions)
+        listener, admissions = gates.add_holding_chain(message, listener, telemetry.access_log), (RELAY, *admissions)
+    if is_callee := naming.find_callee_key(listener.name) is not None:
+        gates.delay_closing_chains(message)
     layout = prepare_chains(message, listener, admissions, release, is_counted)
     log_unmatched(message, listener, telemetry)
+    if is_callee:
+        gates.delay_unmatched(message)
     resource = _encode(listener.name, message, release)
     return resource._replace(layout=layout, problems=(*resource.problems, *problems))
 

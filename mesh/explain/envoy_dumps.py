@@ -19,6 +19,11 @@ _VIRTUAL = ipaddress.ip_network("240.0.0.0/4")
 """The network of virtual addresses."""
 _TABLE_ROW = re.compile(r",([0-9a-f.:]+)=([0-9a-f]{12})")
 """An address and its key; see `mesh.envoy.pod_directory`."""
+FIRST_CALL_FAILURES = (
+    f"tcp.{naming.HOLDING_STATS}.downstream_cx_no_route",
+    f"cluster.{naming.HOLDING_STATS}.upstream_cx_connect_attempts_exceeded",
+)
+"""The counters of connections that were closed because their service was not loaded in time."""
 _NO_ENDPOINTS = (
     "Check that your upstream service is healthy and running",
     "Check that your upstream service is registered with Consul",
@@ -189,6 +194,9 @@ def check_stats(stats: Any, state: ProxyState | None) -> Iterator[CheckResult]:
     )
     failed = _above_zero(counts, "upstream_cx_connect_fail")
     yield CheckResult(not failed, f"Envoy has detected {sum(failed.values())} connection failure(s)", tuple(failed))
+    if closed := sum(value for name in FIRST_CALL_FAILURES if isinstance(value := counts.get(name), int)):
+        advice = ("Check that the proxy reaches its agent: run connect status", "Declare the upstreams that it needs")
+        yield CheckResult(False, f"Envoy has closed {closed} first call(s), as it could not load their service", advice)
 
 
 def _above_zero(counts: Mapping[str, Any], ending: str) -> dict[str, int]:

@@ -44,7 +44,7 @@ from mesh.snapshot.parts import (
     UdpListener,
 )
 from mesh.snapshot.peer_paths import PeerPath
-from mesh.snapshot.settings import PROXY_KEYS, Settings
+from mesh.snapshot.settings import BOOTSTRAP_FLAGS, PROXY_KEYS, Settings
 from mesh.wasm.references import Module, ModuleState
 from model.budget import charge
 from model.kinds import EntryKind, ServiceKind
@@ -185,6 +185,8 @@ class Draft:
         self.add_problem = partial(_add_problem, self.problems)
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
+        for key in BOOTSTRAP_FLAGS:
+            self.settings.flag(key)  # Reports a wrong value.
         upstreams = filter(self._check_partition, self.service.proxy.upstreams or ())
         self.upstreams = [self._resolve_upstream(item) for item in upstreams]
         """Those of the registration, each with its namespace in stored form."""

@@ -25,6 +25,9 @@ ACCEPT_PROXY_PROTOCOL = "gateway_accept_proxy_protocol"
 CONNECT_FROM_LOCALHOST = "connect_from_localhost"
 """Makes the transparent proxy of a Pod connect to its program at and from 127.0.0.1, as other sidecars do."""
 
+BOOTSTRAP_FLAGS = ("envoy_short_stats_tags", "envoy_load_on_first_call")
+"""Only the command that starts an Envoy uses them."""
+
 PROXY_KEYS = (
     *("protocol", "port_protocols", "bind_address", "bind_port", "local_service_address", "handshake_timeout_ms"),
     *("local_connect_timeout_ms", "local_request_timeout_ms", "local_idle_timeout_ms", "connect_timeout_ms"),
@@ -35,7 +38,7 @@ PROXY_KEYS = (
     *("envoy_ready_bind_addr", "envoy_stats_tags", "envoy_stats_flush_interval", "envoy_stats_config_json"),
     *("envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json"),
     *("envoy_bootstrap_json_tpl", "traffic_stats", telemetry_socket.SETTING, CONNECT_FROM_LOCALHOST, POD_ADDRESS),
-    *("envoy_short_stats_tags", "envoy_load_on_first_call", STEERING),
+    *(*BOOTSTRAP_FLAGS, STEERING),
     *("envoy_gateway_bind_tagged_addresses", "envoy_gateway_bind_addresses", "envoy_gateway_no_default_bind"),
     *("envoy_mesh_gateway_bind_tagged_addresses", "envoy_mesh_gateway_bind_addresses"),
     *("mesh_gateway", "envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),

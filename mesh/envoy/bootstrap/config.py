@@ -621,11 +621,8 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
 
 
 def _parse_flag(settings: Mapping[str, Any], key: str) -> bool:
-    text = str(settings.get(key) or False)
-    value = parse_boolean(text)
-    if value is None:
-        raise BootstrapError(f"{key}: must be true or false, not {text!r}")
-    return value
+    """A wrong value is ignored, so that it keeps no proxy from starting. The proxy's state reports it."""
+    return bool(parse_boolean(str(settings.get(key))))
 
 
 def _parse_objects(settings: Mapping[str, Any], key: str) -> list[dict[str, Any]]:

@@ -10,7 +10,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.service.discovery.v3 import discovery_pb2
 
 from mesh import naming
-from mesh.envoy import close_delay
+from mesh.envoy import close_delay, gates
 from mesh.envoy.http.jwt import remove_keys
 from mesh.envoy.messages import Message, encode_resource, extension_config, pack, unpack
 from mesh.envoy.resource import LISTENER, ROUTES, Resource, Resources
@@ -23,7 +23,7 @@ _DISABLED = pack(route_components_pb2.FilterConfig(disabled=True))
 
 def is_guard(item: Message) -> bool:
     """Return whether a network filter or an HTTP filter is a guard."""
-    if item.name == close_delay.FILTER:
+    if item.name in (close_delay.FILTER, gates.DELAY_FILTER):
         return False
     kind = item.typed_config.type_url.rpartition(".")[2]
     if kind == "Lua":

@@ -9,7 +9,7 @@ from mesh.services.central_defaults import UPSTREAM_ROUTERS
 from mesh.services.labels import DEFAULTS, KUBERNETES_NAMESPACE, metadata_key
 from mesh.services.pod_addresses import POD_ADDRESS, has_pod_address
 from mesh.services.upstream_settings import ALL_UPSTREAMS
-from mesh.snapshot.calls.allowed import AllowedUpstreams, IntentionDestinations, IntentionUpstreams
+from mesh.snapshot.calls.allowed_upstreams import AllowedUpstreams, IntentionDestinations, IntentionUpstreams
 from mesh.snapshot.calls.callers import CallerFact, OwnNamespace
 from mesh.snapshot.calls.shared_parts import CallerProfile, Calls, Hashed, SharedCalls, intern
 from mesh.snapshot.dependencies import Dependency

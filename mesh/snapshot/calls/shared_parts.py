@@ -11,7 +11,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 import msgspec
 
 from mesh.requests import Part
-from mesh.snapshot.calls.allowed import AllowedUpstreams
+from mesh.snapshot.calls.allowed_upstreams import AllowedUpstreams
 from mesh.snapshot.dependencies import Dependency
 from mesh.snapshot.parts import Cluster, Endpoint, FilterChain, Listener, NameServer, RouteTable, Snapshot, TrustBundle
 from model.structs.catalog import ServiceRef, Upstream

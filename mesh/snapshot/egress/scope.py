@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from mesh.policies import selection
-from mesh.snapshot.calls.allowed import AllowedUpstreams
+from mesh.snapshot.calls.allowed_upstreams import AllowedUpstreams
 from model.budget import charge
 from model.namespaces import Stored, spelled
 from model.structs.config_entries import ExternalHost, ExternalPort, MeshConfigEntry

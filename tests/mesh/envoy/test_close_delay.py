@@ -17,7 +17,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import has_usual_tls_library
 from mesh.snapshot.draft import PodServices
 from model.scoped_ids import ScopedID
-from tests.mesh.envoy.close_delay_module import build_module
+from tests.mesh.envoy.wasm_modules import build_module
 from tests.mesh.snapshot.world import World
 
 CONTINUE, PAUSE = 0, 1
@@ -75,7 +75,7 @@ class Host:
 
 
 def test_the_module_is_built_from_its_source():
-    assert close_delay.MODULE.read_bytes() == build_module()
+    assert close_delay.MODULE.read_bytes() == build_module(close_delay.MODULE)
 
 
 def test_a_close_is_delayed_until_the_listener_has_stopped_waiting():

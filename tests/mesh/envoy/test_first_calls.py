@@ -7,7 +7,7 @@ import pytest
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh import naming
-from mesh.envoy import first_calls
+from mesh.envoy import first_calls, gates
 from mesh.envoy.delta.callees import MAX_KEYS, ROUND, Callees
 from mesh.envoy.delta.messages import Request
 from mesh.envoy.delta.stream import DeltaStream, is_never_undecided
@@ -19,6 +19,7 @@ from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import FIRST_CALLS, INTERNAL_LISTENERS, TESTED_VERSION
 from mesh.signatures import Signer
 from tests.mesh.envoy.dialing import key_of, list_all_keys, translate_dialed
+from tests.mesh.envoy.wasm_modules import build_module
 from tests.mesh.snapshot.pods import add_pod
 from tests.mesh.snapshot.world import TAIL, World
 
@@ -44,8 +45,11 @@ def read_tables(resources):
 
 
 def list_chains(resources):
-    """The contents of the chains of services, without their names and what is derived from those."""
-    chains = (chain for item in resources[LISTENER].values() for chain in parse_listener(item.encoded).filter_chains)
+    """The contents of the chains of services, without their delay, their names and what is derived from those."""
+    chains = [chain for item in resources[LISTENER].values() for chain in parse_listener(item.encoded).filter_chains]
+    for chain in chains:
+        if chain.filters[0].name == gates.DELAY_FILTER:
+            del chain.filters[0]
     texts = (chain.SerializeToString(deterministic=True).replace(chain.name.encode(), b"") for chain in chains)
     return {text for text in texts if b".default.default.dc1" in text}
 
@@ -61,6 +65,25 @@ async def test_both_forms_have_the_same_chains_routes_and_clusters():
     assert all(dict(lazy[kind]) == eager[kind] for kind in (ROUTES, ENDPOINTS))
     assert {name: item for name, item in lazy[CLUSTER].items() if not naming.find_callee_key(name)} == eager[CLUSTER]
     assert all(naming.callee_name(key) in lazy[LISTENER] for key in read_tables(lazy).values())
+
+
+async def test_only_chains_that_may_close_at_once_are_delayed():
+    world = await make_world()
+    snapshot = await world.compose_shared(await world.sidecar("shop", Mode="transparent"))
+    listeners = translate_dialed(snapshot, list_all_keys(snapshot)).resources[LISTENER]
+    for name, is_delayed in (("web", False), ("db", True)):
+        listener = parse_listener(listeners[naming.callee_name(key_of(name))].encoded)
+        assert [chain.filters[0].name == gates.DELAY_FILTER for chain in listener.filter_chains] == [is_delayed]
+        assert listener.default_filter_chain.filters[0].name == gates.DELAY_FILTER
+    assert gates.DELAY_MODULE.read_bytes() == build_module(gates.DELAY_MODULE)
+
+
+async def test_a_wrong_value_of_the_setting_is_a_problem_of_the_proxy():
+    world = await make_world()
+    snapshot = await world.compose_shared(
+        await world.sidecar("shop", Mode="transparent", Config={"envoy_load_on_first_call": "yes"})
+    )
+    assert "envoy_load_on_first_call is not true or false" in str(snapshot.problems)
 
 
 async def test_a_callee_brings_the_targets_of_its_routes_and_nothing_else():

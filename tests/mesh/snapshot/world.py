@@ -12,7 +12,7 @@ from mesh.documents.translation import translate
 from mesh.localities import UNKNOWN_LOCALITY
 from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
 from mesh.snapshot.calls import sections
-from mesh.snapshot.calls.allowed import ClassUpstreams
+from mesh.snapshot.calls.allowed_upstreams import ClassUpstreams
 from mesh.snapshot.calls.requests import with_allowed
 from mesh.snapshot.calls.shared_parts import Calls, SharedCalls
 from mesh.snapshot.calls.transparent import CallsComposition, compose_calls

@@ -22,7 +22,7 @@ from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
 from mesh import naming
-from mesh.explain.envoy_dumps import CheckResult, Dump, Upstream, check_certificates, check_stats
+from mesh.explain.envoy_dumps import FIRST_CALL_FAILURES, CheckResult, Dump, Upstream, check_certificates, check_stats
 from mesh.explain.facts import ProxyState
 from model.go.json import JsonError, from_json
 from model.namespaces import split_namespace
@@ -107,7 +107,8 @@ def _find_endpoint(flags: Flags) -> str:
 def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[CheckResult]:
     dump = _fetch_dump(endpoint)
     yield check_certificates(_query_admin(endpoint, "/certs"), datetime.now(UTC))
-    stats = _query_admin(endpoint, "/stats?format=json&filter=update_rejected|upstream_cx_connect_fail")
+    counters = "|".join(("update_rejected", "upstream_cx_connect_fail", *FIRST_CALL_FAILURES))
+    stats = _query_admin(endpoint, f"/stats?format=json&filter={counters}")
     yield from check_stats(stats, _fetch_proxy_state(flags, dump))
     matches = [item for item in dump.upstreams() if name and _matches_name(item, name)]
     matches = matches or [item for item in dump.upstreams() if address in item.addresses]

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
+from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
 from tests.mesh.snapshot.world import TRUST
 
 END = f"{TRUST}.upstream_cx_total"
@@ -160,6 +160,6 @@ def test_the_short_set_leaves_the_same_names_and_some_of_the_same_tags(name: str
     assert len(tags) == (3 if name.startswith("cluster") else 1)
 
 
-def test_a_flag_that_is_no_boolean_is_refused() -> None:
-    with pytest.raises(BootstrapError, match="envoy_short_stats_tags: must be true or false, not 'short'"):
-        tags_of("", envoy_short_stats_tags="short")
+def test_a_flag_that_is_no_boolean_keeps_no_proxy_from_starting() -> None:
+    name = "http.upstream.web.default.default.dc1.downstream_rq_total"
+    assert tags_of(name, envoy_short_stats_tags="short") == tags_of(name)

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from agent.telemetry.alerts import ALERTS
+from eventloop.open_files import raise_file_limit
 from tests.mesh.envoy.apps import HOST, Collector, TcpApp, envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
@@ -185,7 +186,9 @@ def test_calls_outlast_a_restart_of_the_agent(mesh):
     assert list_loaded(mesh) == {"db", "cache", "queue"}
 
 
-def test_a_first_call_without_an_agent_is_closed_and_counted_for_the_alert(mesh):
+def test_a_first_call_without_an_agent_is_closed_and_reported(mesh, tmp_path):
+    log = {"Enabled": True, "Type": "file", "Path": str(tmp_path / "calls"), "TextFormat": "%RESPONSE_FLAGS%"}
+    mesh.write("proxy-defaults", "global", Config={"envoy_load_on_first_call": True}, AccessLogs=log)
     serve_tcp(mesh, "db")
     start_caller(mesh)
     db = address_of(mesh, "db")
@@ -200,6 +203,36 @@ def test_a_first_call_without_an_agent_is_closed_and_counted_for_the_alert(mesh)
     series = re.findall(r"(\w+){(.*?)}", query)
     counts = [int(re.search(rf"{name}{{[^}}]*{label}[^}}]*}} (\d+)", text)[1]) for name, label in series]
     assert counts[0] > 0 and counts[1] == 0
+    assert f"closed {counts[0]} first call" in troubleshoot(mesh, "proxy", f"-upstream-ip={db}")
+    until(lambda: (tmp_path / "calls").read_text().split().count("NC") == counts[0], logs=mesh.logs)
+
+
+def test_a_call_that_its_service_refuses_is_not_repeated(mesh):
+    serve_tcp(mesh, "db")
+    mesh.write("service-defaults", "shop", UpstreamConfig={"Defaults": {"Limits": {"MaxConnections": 1}}})
+    start_caller(mesh)
+    db = address_of(mesh, "db")
+    with connect(db), pytest.raises(ConnectionError):
+        connect(db)
+    mesh.agent.json("PUT", "/v1/agent/service/maintenance/db?enable=true")
+    until(lambda: not any(mesh.stats("shop", r"^cluster\.db\..*membership_healthy").values()), logs=mesh.logs)
+    with ThreadPoolExecutor(20) as threads:
+        calls = [threads.submit(connect, db) for _ in range(100)]
+    assert all(isinstance(call.exception(), ConnectionError) for call in calls)
+    assert list(mesh.stats("shop", r"^tcp\.upstream\.db\..*downstream_cx_total").values()) == [102]
+    assert mesh.stats("shop", "first_call.*exceeded") == {"cluster.first_call.upstream_cx_connect_attempts_exceeded": 0}
+
+
+def test_the_way_to_a_service_has_no_limit_of_its_own(mesh):
+    serve_http(mesh, "web")
+    start_caller(mesh)
+    raise_file_limit()
+    web = address_of(mesh, "web")
+    with contextlib.ExitStack() as stack:
+        for _ in range(1100):
+            connection = stack.enter_context(contextlib.closing(http.client.HTTPConnection(web, timeout=90)))
+            connection.request("GET", "/")
+            assert connection.getresponse().getheader("x-from") == "web"
 
 
 def test_a_denied_service_is_unloaded_and_comes_back(mesh):
