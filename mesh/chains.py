@@ -58,6 +58,8 @@ from model.structs.routing import (
 
 L7_PROTOCOLS = frozenset(("http", "http2", "grpc"))
 DEFAULT_PROTOCOL = "tcp"
+CIRCULAR = "detected circular"
+"""The words in the error for entries that lead to one another."""
 UDP = "udp"
 _CONNECT_TIMEOUT = 5 * SECOND
 
@@ -425,7 +427,7 @@ class _Compiler:
         name = naming.chain_node_name(service, port)
         key = f"splitter:{name}"
         if key in ancestors:
-            raise RpcError(f"detected circular reference: [{' -> '.join((*ancestors[ancestors.index(key) :], key))}]")
+            raise RpcError(f"{CIRCULAR} reference: [{' -> '.join((*ancestors[ancestors.index(key) :], key))}]")
         if key in self.nodes:
             return key
         if len(ancestors) >= MAX_SPLITTER_DEPTH:
@@ -497,7 +499,7 @@ class _Compiler:
                 entry = self.entry(EntryKind.SERVICE_RESOLVER, destination.service)
                 return destination, entry if isinstance(entry, ServiceResolverConfigEntry) else None
             if (target_id := destination.id) in visited:
-                raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, target_id))}]")
+                raise RpcError(f"{CIRCULAR} resolver redirect: [{' -> '.join((*visited, target_id))}]")
             visited.append(target_id)
             entry = self.entry(EntryKind.SERVICE_RESOLVER, destination.service)
             self.check_same_protocol(destination.service, destination.port)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from mesh.chains import CIRCULAR
 from mesh.documents import corrections
 from mesh.documents.compat import earlier_entries, forms, handover
 from mesh.documents.dependencies import Dependencies, TooFewDocuments
@@ -624,6 +625,8 @@ class _Compilation:
             return generated.documents(key) | (records[key].documents if key in records else frozenset())
 
         for key, involved in error.involved.items() if source != FILES else ():
+            if CIRCULAR in error.reasons[key] and key in generated.entries and key not in self._dropped:
+                continue  # Of routes that lead to one another, each would displace the other at every submission.
             service, owners = ServiceRef(key.name, key.namespace), {item.namespace for _, item in authors(key)}
             others = {EntryKey(kind, item.name, item.namespace) for item in involved for kind in _LEADING_KINDS}
             for other in sorted(others - self._dropped.keys() - self._manual.keys()) if owners else ():

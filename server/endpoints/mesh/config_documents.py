@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from eventloop.fairness import Slices
 from eventloop.imports import import_in_thread
 from eventloop.memory import release_gradually
 from mesh.documents.consul import ONLY_IN_DEFAULT
@@ -110,7 +112,7 @@ async def _apply_documents(
                     with _redact_entry_name(authz, key):
                         require_read(authz, *key)
                 return await _reply(submitted, None, rejected.problems)
-            _check_rights(context.fsm.store, authz, submitted, outcome)
+            await _check_rights(context.fsm.store, authz, submitted, outcome)
             idle = await find_idle_policies(context.fsm.store, submitted.submission, outcome)
             missed = await find_missed_services(context.fsm.store, submitted.submission)
             former |= await find_former_policies(context.fsm.store, outcome)
@@ -222,7 +224,7 @@ def _redact_entry_name(authz: Authorizer, key: EntryKey, is_submitted: bool = Fa
         raise PermissionDenied(f"this concerns a {key.kind} entry that the token may not read") from None
 
 
-def _check_rights(store: Store, authz: Authorizer, submitted: "ParsedSubmission", outcome: Outcome) -> None:
+async def _check_rights(store: Store, authz: Authorizer, submitted: "ParsedSubmission", outcome: Outcome) -> None:
     """Raise RpcError unless the token may write all changes, or read them in a dry run."""
     submission = submitted.submission
     own_documents = {(submission.source, reference) for reference in submission.documents}
@@ -232,24 +234,35 @@ def _check_rights(store: Store, authz: Authorizer, submitted: "ParsedSubmission"
         is_made = record is not None and not own_documents.isdisjoint(record.documents)
         return _redact_entry_name(authz, key, is_made or key in submission.entries or key in submission.removed_entries)
 
+    changes, slices = defaultdict[EntryKey, list[Change]](list), Slices()
+    for change in outcome.changes:  # An entry may be removed, and written again.
+        changes[change.key].append(change)
     entries = {**outcome.concerned, **{change.key: change.after for change in outcome.changes}}
-    own = {key for key, entry in entries.items() if key not in submission.entries and _owns(store, authz, key, entry)}
-    if submitted.body.dry_run:
-        for key in entries.keys() - own:
-            with hiding_name(key):
-                require_read(authz, *key)
-        return
-    for change in (change for change in outcome.changes if change.key not in own):
-        with hiding_name(change.key):
-            if change.before is not None:
-                require_entry(store, authz, change.before)
-            if change.after is not None:
-                authorize_entry(store, authz, change.after)
-    for key in outcome.concerned.keys() - own:
+    for key in dict.fromkeys((*changes, *entries)):
+        if slices.is_over:
+            await slices.pause()
+        if key not in submission.entries and _owns(store, authz, key, entries[key]):
+            continue
         with hiding_name(key):
-            require_entry(store, authz, outcome.concerned[key])
+            if submitted.body.dry_run:
+                require_read(authz, *key)
+            else:
+                _require_write(store, authz, changes[key], outcome.concerned.get(key))
+    if submitted.body.dry_run:
+        return
     if outcome.documents and not outcome.concerned:  # Others may come to depend on them.
         authz.require("operator", "write")
+
+
+def _require_write(store: Store, authz: Authorizer, changes: Sequence[Change], concerned: ConfigEntry | None) -> None:
+    """Raise RpcError unless a token may make the changes of one entry, and write the version that is `concerned`."""
+    for change in changes:
+        if change.before is not None:
+            require_entry(store, authz, change.before)
+        if change.after is not None:
+            authorize_entry(store, authz, change.after)
+    if concerned is not None:
+        require_entry(store, authz, concerned)
 
 
 def _submitted_entries(outcome: Outcome) -> Iterator[Any]:

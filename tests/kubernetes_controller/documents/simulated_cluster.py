@@ -34,10 +34,6 @@ _GROUPS = {
 }
 
 
-class Unsettled(AssertionError):
-    """Each submission changes entries again."""
-
-
 class _Settings(ControllerSettings, frozen=True):
     has_accounts = True
 
@@ -179,7 +175,7 @@ class SimulatedCluster:
             await self._sync._sync()
             if self._sync._job.triggers == triggers:
                 return
-        raise Unsettled("the entries keep changing")
+        raise AssertionError("the entries keep changing")
 
     # The API server
 

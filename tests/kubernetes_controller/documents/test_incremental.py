@@ -23,7 +23,7 @@ from mesh.documents.translation import SourceDocument, translate_all
 from model.names import EntryKey
 from tests.kubernetes_controller.documents.hostile_documents import PROD, draw_documents
 from tests.kubernetes_controller.documents.random_documents import SERVICES, random_document, random_entry
-from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster, Unsettled
+from tests.kubernetes_controller.documents.simulated_cluster import SimulatedCluster
 from tests.support.sampling import sample_size
 
 SEEDS = sample_size(int(os.environ.get("LICTOR_CHANGE_SEEDS", "4")))
@@ -134,10 +134,7 @@ async def test_random_changes_give_what_translating_all_gives(seed: int) -> None
                 kind, path, spec = draw_document(random)
                 cluster.apply(kind, path, spec)
                 applied[path] = kind.rpartition("/")[2]
-        try:
-            await cluster.sync()
-        except Unsettled:  # On the servers, the splitters of two namespaces that form a cycle displace each other.
-            continue
+        await cluster.sync()
         entries = cluster.servers.said()
         await cluster.sync()
         assert cluster.servers.said() == entries, "a draft was used again although it was outdated"

@@ -133,6 +133,18 @@ async def test_a_route_from_another_namespace_does_not_keep_a_service_from_chang
     assert (cluster.conditions["prod/api"]["status"], cluster.conditions["team/web"]["status"]) == ("True", "False")
 
 
+async def test_of_two_splits_that_lead_to_each_other_the_first_stays() -> None:
+    cluster = mirrored("team/web", "prod/api")
+    for path in ("team/web", "prod/api"):
+        cluster.apply("ServiceDefaults", path, "protocol: http")
+    cluster.apply("ServiceSplitter", "team/web", "splits: [{weight: 100, service: api, namespace: prod}]")
+    await cluster.sync()
+    cluster.apply("ServiceSplitter", "prod/api", "splits: [{weight: 100, service: web, namespace: team}]")
+    await cluster.sync()
+    assert [key.name for key in cluster.servers.entries if key.kind == "service-splitter"] == ["web"]
+    assert "circular reference" in cluster.conditions["prod/api"]["message"]
+
+
 def test_default_is_trusted_only_where_no_other_mesh_is_replaced() -> None:
     assert (parse_trusted({}), parse_trusted({}, replaces_mesh=True)) == (["default"], [])
     assert parse_trusted({TRUSTED: "a, b"}, replaces_mesh=True) == ["a", "b"]
