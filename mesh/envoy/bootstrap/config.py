@@ -621,7 +621,7 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
 
 
 def _parse_flag(settings: Mapping[str, Any], key: str) -> bool:
-    """A wrong value is ignored, so that it keeps no proxy from starting. The proxy's state reports it."""
+    """A wrong value is ignored, so that it keeps no proxy from starting. `lictor check` reports it."""
     return bool(parse_boolean(str(settings.get(key))))
 
 

@@ -59,7 +59,7 @@ def upstreams(flags: Flags) -> int:
         rows.append([", ".join(item.addresses), is_virtual, ", ".join(sorted(item.clusters))])
     print("\n".join(format_columns(rows)))
     if uncalled := dump.list_uncalled_addresses():
-        print(f"Further addresses that were not called yet, and are loaded on their first call: {len(uncalled)}")
+        print(f"Further addresses that are not loaded yet, but will be on their first call: {len(uncalled)}")
     print(
         "If you cannot find the upstream address or cluster for a transparent proxy upstream:\n"
         "- Check intentions: transparent proxies reach only what intentions allow.\n"
@@ -113,7 +113,7 @@ def _validate(flags: Flags, endpoint: str, name: str, address: str) -> Iterator[
     matches = [item for item in dump.upstreams() if name and _matches_name(item, name)]
     matches = matches or [item for item in dump.upstreams() if address in item.addresses]
     if not matches and address in dump.list_uncalled_addresses():
-        yield CheckResult(True, f'Upstream "{address}" was not called yet, and is loaded on its first call')
+        yield CheckResult(True, f'Upstream "{address}" is not loaded yet; a call will load it')
     elif not matches:
         advice = ("Check that the upstream is declared, or allowed by an intention", "Run troubleshoot upstreams")
         yield CheckResult(False, f'No listener for upstream "{name or address}"', advice)

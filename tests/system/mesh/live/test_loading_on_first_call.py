@@ -130,7 +130,7 @@ def test_the_first_call_of_each_kind_arrives_and_loads_only_its_service(mesh):
     assert get(address_of(mesh, "web")) == "web"
     assert list_loaded(mesh) == {"web"}
     assert "Upstream resources are valid" in troubleshoot(mesh, "proxy", f"-upstream-ip={address_of(mesh, 'web')}")
-    assert "was not called yet" in troubleshoot(mesh, "proxy", f"-upstream-ip={address_of(mesh, 'db')}")
+    assert "is not loaded yet" in troubleshoot(mesh, "proxy", f"-upstream-ip={address_of(mesh, 'db')}")
     assert "No listener" in troubleshoot(mesh, "proxy", "-upstream-ip=240.9.9.9")
     listing = troubleshoot(mesh, "upstreams")
     assert "(explicit upstreams only) (0)" in listing and "(transparent proxy only) (1)" in listing
