@@ -340,17 +340,17 @@ class Gossip:
         Raises GossipError when the key is too large for a query.
         """
         core = self.core
-        members = core.live_members
+        members, known = core.live_members, list(filter(self.is_alive, core.pool.serf))
         payload = key_queries.encode_request(key) if operation != key_queries.LIST else b""
         query = core.start_query(operation, payload, relay_factor, time.monotonic())
         await self._wait_for_responses(query, members, (time.monotonic() + query.deadline) / 2)
-        responses, silent = dict(query.responses), []
-        if len(responses) < members:
-            silent = [name for name in core.pool.serf if name not in responses and self.is_alive(name)]
+        responses = dict(query.responses)
+        # The response of a new member that is still unknown here must not count for a silent one.
+        if silent := [name for name in known if name not in responses and self.is_alive(name)]:
             direct = core.start_query(operation, payload, relay_factor, time.monotonic(), members=silent)
             await self._wait_for_responses(direct, len(silent), query.deadline)
             responses = direct.responses | query.responses
-        return key_queries.build_report(members, responses, silent)
+        return key_queries.build_report(max(members, len({*responses, *silent})), responses, silent)
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
         """Send a query to all members or directly to `members`; return the responses that arrive in time, by member.

@@ -56,6 +56,28 @@ async def test_a_member_that_gossip_has_missed_is_asked_for_its_keys_directly(mo
         await a.stop(), await b.stop()
 
 
+async def test_the_response_of_an_unknown_member_does_not_count_for_a_missed_one(monkeypatch) -> None:
+    a, b = await member("a", 1), await member("b", 2)
+    start_query = a.core.start_query
+
+    def start_with_a_stranger(*args, **kwargs):
+        query = start_query(*args, **kwargs)
+        if "members" not in kwargs:
+            query.responses["new"] = b""
+        return query
+
+    try:
+        await b.join([at(a)])
+        await until_async(lambda: a.is_alive("b"))
+        monkeypatch.setattr(a.core.queries, "default_timeout", lambda: 2.0)
+        monkeypatch.setattr(type(a.core.pool.queries), "add", lambda *args, **kwargs: None)
+        monkeypatch.setattr(a.core, "start_query", start_with_a_stranger)
+        report = await a.keys(key_queries.LIST)
+        assert (report.members, report.messages["b"]) == (3, key_queries.NO_KEYS)
+    finally:
+        await a.stop(), await b.stop()
+
+
 async def test_a_successor_with_the_same_name_and_address_introduces_itself() -> None:
     def create(name, address, port, tags, **more):
         return Gossip(Settings(name, address, port, tags, replace(FAST, probe_interval=600.0), **more), address)

@@ -65,6 +65,8 @@ def test_segments_stay_apart_in_one_datacenter(tmp_path):
         health, began = read_health(first), time.monotonic()
         for client in (*alpha, *beta):
             client.until(lambda: len(client.json("GET", "/v1/agent/members")) == 8)  # noqa: B023
+        for server in cluster.servers:  # A change of keys waits only for the members that its server knows.
+            server.until(lambda: len(server.json("GET", "/v1/agent/members?segment=_all")) == 13)  # noqa: B023
         assert "wrong segment 'beta'" in alpha[0].cli_there("join", entrances["beta"]).stderr
 
         for words in (f"-install={NEW_KEY}", f"-use={NEW_KEY}", f"-remove={OLD_KEY}"):
