@@ -91,16 +91,18 @@ async def _roll_out(mesh: LargeMesh, seconds: float) -> list[Figure]:
 async def _kill_server(mesh: LargeMesh, server: int, seconds: float) -> list[Figure]:
     name, costs = "the leader" if server == mesh.cluster.leader() else "a follower", list[Cost]()
     port = mesh.cluster.grpc[server]
+    without_envoy = {row["ID"] for row in (await mesh.request("GET", "connect/proxies?outdated"))["Proxies"]}
     mesh.cluster.kill(server)
     async with mesh.measuring(costs, quiet=1):
         await until_all(mesh.envoys, lambda envoy: envoy.port not in (0, port) and envoy.is_ready)
     figures = _describe(f"{name} is killed", costs, time_goal="20")
     await asyncio.sleep(seconds)
     listing = await mesh.request("GET", "connect/proxies?outdated")
+    outdated = sum(row["ID"] not in without_envoy for row in listing["Proxies"])
     closed = sum(bool(row["ClosedPorts"] or row["IsDiverted"]) for row in listing["Proxies"])
     return [
         *figures,
-        Figure("after that: proxies that are not current", len(listing["Proxies"]), "", listing["Total"], "in all"),
+        Figure("after that: proxies that are not current", outdated, "", listing["Total"], "in all"),
         Figure("after that: proxies that are closed or diverted", closed, "", goal="none"),
     ]
 
