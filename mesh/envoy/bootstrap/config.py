@@ -589,7 +589,7 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
         **{f"consul.upstream.{name}": regex for name, regex in metric_tags.upstream_tags(owner).items()},
         **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
     }
-    if _parse_flag(options.settings, SHORT_TAGS_SETTING):
+    if is_short := _parse_flag(options.settings, SHORT_TAGS_SETTING):
         # One of the legacy tags would remove the prefix.
         short = metric_tags.cluster_tags(owner, _PASSTHROUGH, removes_prefix=options.old_tags)
         expressions |= {f"consul.destination.{name}": regex for name, regex in short.items()}
@@ -612,7 +612,7 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
         fixed = {"local_cluster": options.service, **fixed}
     regex_tags = []
     for name, expression in expressions.items():
-        variants = [expression] if options.for_others else metric_tags.split_by_first_word(expression)
+        variants = metric_tags.split_by_first_word(expression) if is_short else [expression]
         regex_tags += [{"regex": regex, "tag_name": name} for regex in variants]
     return regex_tags + [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
 

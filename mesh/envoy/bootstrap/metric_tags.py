@@ -83,6 +83,7 @@ def split_by_first_word(expression: str) -> list[str]:
     """Return an expression for each word that one may begin with, as `^(?:tcp|http)` does.
 
     Envoy searches an expression with a single first word only in the metrics that have it, and any other in all.
+    But it then prints the labels in another order than with Consul, so this is only for the short set.
     """
     match = _FIRST_WORDS.fullmatch(expression)
     if match is None:

@@ -138,9 +138,10 @@ def test_the_printed_expressions_extract_the_same_tags(name: str, old: bool) -> 
 
 
 @pytest.mark.parametrize("whole_host", [False, True])
-def test_envoy_can_sort_every_expression_by_its_first_word(whole_host) -> None:
+def test_envoy_can_sort_every_expression_of_the_short_set_by_its_first_word(whole_host) -> None:
     agent = Address("127.0.0.1", 1)
-    tags = compose_bootstrap(Bootstrap("p", "shop", "dc1", agent, agent, whole_host=whole_host))["stats_config"]
+    wanted = Bootstrap("p", "shop", "dc1", agent, agent, whole_host=whole_host)
+    tags = compose_bootstrap(wanted._replace(settings={"envoy_short_stats_tags": True}))["stats_config"]
     assert all(re.match(r"\^\w+\\\.", tag["regex"]) for tag in tags["stats_tags"] if "regex" in tag)
 
 
